@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_proto::ids::{JobId, PointId};
 use outrider_proto::rpc::storage_down::What;
 use outrider_proto::rpc::{self};
@@ -154,7 +155,7 @@ impl VerificationController {
         sessions: &SessionController,
         is_settled: bool,
         cx: &Context<'_>,
-    ) -> Vec<rpc::NodeVerify> {
+    ) -> Vec<api::NodeVerification> {
         let progress = progress_on(node, &order.id, sessions, is_settled, cx.state);
         let last_polled = cx.now.monotonic;
         if let Some(running) = self.verifications.iter_mut().find(|v| v.order.id == order.id) {
@@ -203,13 +204,12 @@ impl Verification {
         let is_asked =
             |found: &&rpc::DamagedPoint| point.as_ref().is_none_or(|own| *own == found.point_id);
         let damaged = Vec::from_iter(reports.flat_map(|report| &report.points).filter(is_asked));
-        let read = || nodes.iter().filter_map(|node| node.progress.as_ref());
         let (end, message) = if damaged.iter().any(|found| !found.is_unconfirmed) {
             (
                 JobEnd::Failed,
                 "recovery points are damaged; `outrider status` says what to do".to_owned(),
             )
-        } else if let Some(rpc::NodeVerify { node, state, .. }) =
+        } else if let Some(api::NodeVerification { node, state, .. }) =
             nodes.iter().find(|node| node.state != "done")
         {
             (
@@ -225,10 +225,8 @@ impl Verification {
                     .to_owned(),
             )
         } else {
-            (
-                JobEnd::Completed,
-                format!("damaged replicas found: {}", read().map(|it| it.damaged).sum::<u64>()),
-            )
+            let damaged_records: u64 = nodes.iter().map(|node| node.damaged_records).sum();
+            (JobEnd::Completed, format!("damaged replicas found: {damaged_records}"))
         };
         let job = StorageJob { bytes: self.progress.done_bytes, ..self.job.take()? };
         Some(job.ended(end, message, cx.now.unix_ms))
@@ -236,19 +234,17 @@ impl Verification {
 }
 
 /// The total is known only when each node has begun, and each that still reads knows its own.
-fn combined_progress(nodes: &[rpc::NodeVerify]) -> StorageJobProgress {
-    let reads = || nodes.iter().filter_map(|node| node.progress.as_ref());
-    let total_of = |read: &rpc::VerifyProgress| match (read.ended, read.total_bytes) {
-        (true, _) => Some(read.bytes),
-        (false, 0) => None,
-        (false, total_bytes) => Some(total_bytes),
+fn combined_progress(nodes: &[api::NodeVerification]) -> StorageJobProgress {
+    let total_of = |node: &api::NodeVerification| match (node.state.as_str(), node.total_bytes) {
+        ("waiting", _) | ("reading", 0) => None,
+        ("reading", total_bytes) => Some(total_bytes),
+        _ => Some(node.bytes),
     };
-    let have_all_begun = nodes.iter().all(|node| node.state != "waiting");
-    let total_bytes: Option<u64> = reads().map(total_of).sum();
+    let total_bytes: Option<u64> = nodes.iter().map(total_of).sum();
 
     StorageJobProgress {
-        done_bytes: reads().map(|read| read.bytes).sum(),
-        total_bytes: total_bytes.filter(|_| have_all_begun).unwrap_or(0),
+        done_bytes: nodes.iter().map(|node| node.bytes).sum(),
+        total_bytes: total_bytes.unwrap_or(0),
     }
 }
 
@@ -328,7 +324,7 @@ fn progress_on(
     sessions: &SessionController,
     is_settled: bool,
     state: &State,
-) -> Vec<rpc::NodeVerify> {
+) -> Vec<api::NodeVerification> {
     let nodes = state.storage.layout.nodes.iter().filter(|name| node.is_empty() || *name == node);
     nodes.map(|name| progress(id, name, sessions, is_settled, state)).collect()
 }
@@ -339,7 +335,7 @@ fn progress(
     sessions: &SessionController,
     is_settled: bool,
     state: &State,
-) -> rpc::NodeVerify {
+) -> api::NodeVerification {
     let session = sessions.storage_node(node).filter(|_| sessions.is_working(node));
     let status = session.and_then(|session| session.status.as_ref());
     let scrub = status.and_then(|status| status.scrub.as_ref());
@@ -362,11 +358,16 @@ fn progress(
         (_, Some(_), _) => "reading",
         _ => "waiting",
     };
-    rpc::NodeVerify {
+
+    let read = progress.cloned().unwrap_or_default();
+    api::NodeVerification {
         node: node.to_owned(),
         state: state.to_owned(),
-        progress: progress.cloned(),
-        lost: damage.map_or(0, |damage| damage.lost),
+        records: read.records,
+        bytes: read.bytes,
+        total_bytes: read.total_bytes,
+        damaged_records: read.damaged,
+        lost_records: damage.map_or(0, |damage| damage.lost),
     }
 }
 
@@ -374,9 +375,9 @@ fn progress(
 mod tests {
     use super::*;
 
-    fn node(bytes: u64, total_bytes: u64, ended: bool) -> rpc::NodeVerify {
-        let progress = rpc::VerifyProgress { bytes, total_bytes, ended, ..Default::default() };
-        rpc::NodeVerify { progress: Some(progress), ..Default::default() }
+    fn node(bytes: u64, total_bytes: u64, ended: bool) -> api::NodeVerification {
+        let state = if ended { "done" } else { "reading" }.to_owned();
+        api::NodeVerification { state, bytes, total_bytes, ..Default::default() }
     }
 
     #[test]
@@ -388,7 +389,8 @@ mod tests {
         assert_eq!(unknown, StorageJobProgress { done_bytes: 15, total_bytes: 0 });
 
         for (state, total_bytes) in [("waiting", 0), ("offline", 40)] {
-            let silent_node = rpc::NodeVerify { state: state.to_owned(), ..Default::default() };
+            let silent_node =
+                api::NodeVerification { state: state.to_owned(), ..Default::default() };
             let progress = combined_progress(&[node(10, 40, false), silent_node]);
             assert_eq!(progress, StorageJobProgress { done_bytes: 10, total_bytes }, "{state}");
         }

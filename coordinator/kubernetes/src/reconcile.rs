@@ -9,11 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use outrider_api::{AddCoordinatorRequest, DrainRequest, coordinator_calls, layout_calls};
 use outrider_client::Operator;
 use outrider_process::identity::Identity;
 use outrider_process::io::fs;
-use outrider_proto::rpc;
-use outrider_proto::rpc::{ChangeLayoutRequest, LayoutAction};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
@@ -152,7 +151,7 @@ impl Reconciler {
             && secrets.storage.iter().any(|pod| pod.host.is_none())
             && let Ok(status) = operator.status().await
         {
-            registered.extend(status.storage.into_iter().filter_map(|storage| storage.node));
+            registered = status.storage;
         }
         secrets.refresh(&self.api, &dir, &registered, self.log).await
     }
@@ -196,17 +195,17 @@ impl Reconciler {
         pods: PodCounts,
     ) -> Result<SetUpdate, KubernetesError> {
         let step = storage_step(&set.name, pods, &operator.show_layout().await?);
-        let (action, ordinal, joined) = match step {
-            ScalingStep::Join(ordinal) => (LayoutAction::Keep, ordinal, ordinal + 1),
+        let (stays, ordinal, joined) = match step {
+            ScalingStep::Join(ordinal) => (true, ordinal, ordinal + 1),
             // If the request is withdrawn, the pod joins again.
             ScalingStep::Leave(ordinal) => {
-                (LayoutAction::Drain, ordinal, pods.joined.map_or(ordinal, |n| n.min(ordinal)))
+                (false, ordinal, pods.joined.map_or(ordinal, |n| n.min(ordinal)))
             }
             step => return Ok(outcome(set, step)),
         };
         let node = format!("{}-{ordinal}", set.name);
-        let request = ChangeLayoutRequest { action: action.into(), node, ..Default::default() };
-        operator.change_layout(request).await?;
+        let request = DrainRequest { cancel: stays, dry_run: false };
+        operator.call(layout_calls::drain().of(&node), &request).await?;
         Ok(SetUpdate { joined: Some(joined), ..outcome(set, step) })
     }
 
@@ -237,17 +236,13 @@ impl Reconciler {
                 let Some(address) = self.args.peers.get(ordinal).filter(|_| runs) else {
                     return Ok(outcome(set, ScalingStep::Wait(format!("{pod} does not run yet"))));
                 };
-                operator
-                    .add_coordinator(rpc::AddCoordinatorRequest {
-                        id: ids[ordinal],
-                        address: address.to_owned(),
-                    })
-                    .await?;
+                let request = AddCoordinatorRequest { id: ids[ordinal], address: address.clone() };
+                operator.call(coordinator_calls::add(), &request).await?;
                 joined = pods.joined.max(Some(ordinal + 1));
             }
             ScalingStep::Leave(ordinal) => {
-                let id = ids[ordinal];
-                operator.remove_coordinator(rpc::RemoveCoordinatorRequest { id }).await?;
+                let id = ids[ordinal].to_string();
+                operator.call(coordinator_calls::remove().of(&id), &()).await?;
             }
             ScalingStep::Shrink(target) => {
                 let mut data = TextMap::new();

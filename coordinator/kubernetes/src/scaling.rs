@@ -1,6 +1,6 @@
 //! The next step that brings a StatefulSet and the fabric into agreement. Pure.
 
-use outrider_proto::rpc::{Coordinator, LayoutReply, StoragePlace};
+use outrider_api::{LayoutNode, RaftMember, StorageLayout};
 
 /// The numbers of a StatefulSet.
 #[derive(Debug, Clone, Copy)]
@@ -33,11 +33,11 @@ pub(crate) enum ScalingStep {
 }
 
 /// The step for the storage pods, whose names start with `set`.
-pub(crate) fn storage_step(set: &str, pods: PodCounts, layout: &LayoutReply) -> ScalingStep {
-    let ordinal = |node: &StoragePlace| -> Option<usize> {
+pub(crate) fn storage_step(set: &str, pods: PodCounts, layout: &StorageLayout) -> ScalingStep {
+    let ordinal = |node: &LayoutNode| -> Option<usize> {
         node.name.strip_prefix(set)?.strip_prefix('-')?.parse().ok()
     };
-    let in_layout = || layout.nodes.iter().filter(|node| node.in_layout);
+    let in_layout = || layout.nodes.iter().filter(|node| node.is_needed());
     let Some(needed) = in_layout().filter_map(ordinal).max().map(|highest| highest + 1) else {
         return match pods {
             PodCounts { joined: None, scale_to: Some(target), .. } => ScalingStep::Shrink(target),
@@ -50,8 +50,7 @@ pub(crate) fn storage_step(set: &str, pods: PodCounts, layout: &LayoutReply) -> 
     }
     let Some(target) = pods.scale_to else {
         let next = pods.joined.unwrap_or(needed);
-        let is_online =
-            |node: &StoragePlace| ordinal(node) == Some(next) && node.state != "offline";
+        let is_online = |node: &LayoutNode| ordinal(node) == Some(next) && node.state != "offline";
         return if next >= pods.replicas {
             ScalingStep::Settled(pods.replicas)
         } else if layout.nodes.iter().any(is_online) {
@@ -60,7 +59,7 @@ pub(crate) fn storage_step(set: &str, pods: PodCounts, layout: &LayoutReply) -> 
             ScalingStep::Wait(format!("{set}-{next} has not connected yet"))
         };
     };
-    let leaves = |node: &&StoragePlace| ordinal(node).is_some_and(|ordinal| ordinal >= target);
+    let leaves = |node: &&LayoutNode| ordinal(node).is_some_and(|ordinal| ordinal >= target);
     let (leaving, staying): (Vec<_>, Vec<_>) = in_layout().partition(leaves);
     if !leaving.is_empty() && staying.len() < layout.copies as usize {
         return ScalingStep::Refuse(format!(
@@ -77,14 +76,15 @@ pub(crate) fn storage_step(set: &str, pods: PodCounts, layout: &LayoutReply) -> 
     if !layout.nodes.iter().filter(leaves).any(|node| node.standing != "new") {
         return ScalingStep::Shrink(target);
     }
-    let moving = layout.unplanned || layout.moving_pgs > 0 || layout.unconfirmed_pgs > 0;
-    if moving || !leaving.is_empty() {
+    let moving = layout.unplanned || layout.moving_groups > 0 || layout.unconfirmed_groups > 0;
+    let are_released = layout.nodes.iter().filter(leaves).all(LayoutNode::is_released);
+    if moving || !are_released {
         let reasons = layout.waits.iter().map(|reason| format!("; {reason}")).collect::<Vec<_>>();
         ScalingStep::Wait(format!("draining to {target} pods{}", reasons.concat()))
-    } else if layout.lost_pgs > 0 {
+    } else if layout.lost_groups > 0 {
         ScalingStep::Refuse(format!(
             "recovery points need records of {} placement groups that the remaining storage nodes lack. `outrider point list` shows the damaged points",
-            layout.lost_pgs
+            layout.lost_groups
         ))
     } else {
         ScalingStep::Shrink(target)
@@ -92,11 +92,7 @@ pub(crate) fn storage_step(set: &str, pods: PodCounts, layout: &LayoutReply) -> 
 }
 
 /// The step for the coordinators. `ids` has the member id of each pod.
-pub(crate) fn coordinator_step(
-    pods: PodCounts,
-    ids: &[u64],
-    listed: &[Coordinator],
-) -> ScalingStep {
+pub(crate) fn coordinator_step(pods: PodCounts, ids: &[u64], listed: &[RaftMember]) -> ScalingStep {
     let member = |id: &u64| listed.iter().find(|c| c.id == *id && c.role != "outside");
     match pods.scale_to {
         Some(target) if target.is_multiple_of(2) => ScalingStep::Refuse(format!(
@@ -125,29 +121,29 @@ mod tests {
     }
 
     /// Three nodes in the layout, and further ones with these standings.
-    fn layout(further: &[&str]) -> LayoutReply {
+    fn layout(further: &[&str]) -> StorageLayout {
         let standings = [KEEPS; 3].into_iter().chain(further.iter().copied());
-        let node = |(ordinal, standing): (usize, &str)| StoragePlace {
+        let node = |(ordinal, standing): (usize, &str)| LayoutNode {
             name: format!("s-{ordinal}"),
             standing: standing.to_owned(),
-            in_layout: [KEEPS, "draining"].contains(&standing),
-            ..StoragePlace::default()
+            in_layout: Some([KEEPS, "draining"].contains(&standing)),
+            ..LayoutNode::default()
         };
         let nodes = standings.enumerate().map(node).collect();
-        LayoutReply { copies: 3, nodes, ..LayoutReply::default() }
+        StorageLayout { copies: 3, nodes, ..StorageLayout::default() }
     }
 
     #[test]
     fn storage_pods_stop_only_when_the_others_have_confirmed_their_data() {
-        let step = |layout: &LayoutReply| storage_step("s", pods(5, 5, Some(3)), layout);
+        let step = |layout: &StorageLayout| storage_step("s", pods(5, 5, Some(3)), layout);
         assert_eq!(step(&layout(&["draining", KEEPS])), Leave(4));
         assert!(matches!(step(&layout(&["drained", "draining"])), Wait(_)));
         let drained = || layout(&["drained", "drained"]);
-        assert!(matches!(step(&LayoutReply { unconfirmed_pgs: 1, ..drained() }), Wait(_)));
-        assert!(matches!(step(&LayoutReply { lost_pgs: 1, ..drained() }), Refuse(_)));
-        assert!(matches!(step(&LayoutReply::default()), Wait(_)), "coordinators without state");
+        assert!(matches!(step(&StorageLayout { unconfirmed_groups: 1, ..drained() }), Wait(_)));
+        assert!(matches!(step(&StorageLayout { lost_groups: 1, ..drained() }), Refuse(_)));
+        assert!(matches!(step(&StorageLayout::default()), Wait(_)), "coordinators without state");
         assert_eq!(step(&drained()), Shrink(3));
-        assert_eq!(step(&LayoutReply { lost_pgs: 1, ..layout(&["new"]) }), Shrink(3));
+        assert_eq!(step(&StorageLayout { lost_groups: 1, ..layout(&["new"]) }), Shrink(3));
         assert!(matches!(storage_step("s", pods(3, 3, Some(2)), &layout(&[])), Refuse(_)));
         assert_eq!(storage_step("s", pods(3, 5, None), &layout(&[KEEPS, KEEPS])), Restore(5));
     }
@@ -161,11 +157,27 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_of_release_0_6_lets_storage_pods_join_and_drain_but_not_stop() {
+        let reported = |further: &[&str]| {
+            let mut layout = layout(further);
+            for node in &mut layout.nodes {
+                node.groups = u32::from(node.in_layout.take() == Some(true));
+            }
+            layout
+        };
+        let unrecorded = PodCounts { replicas: 4, joined: None, scale_to: Some(3) };
+
+        assert_eq!(storage_step("s", pods(3, 3, None), &reported(&["drained"])), Settled(3));
+        assert_eq!(storage_step("s", pods(4, 3, None), &reported(&["new"])), Join(3));
+        assert_eq!(storage_step("s", pods(3, 4, None), &reported(&[KEEPS])), Restore(4));
+        assert_eq!(storage_step("s", unrecorded, &reported(&[KEEPS])), Leave(3));
+        assert!(matches!(storage_step("s", unrecorded, &reported(&["drained"])), Wait(_)));
+    }
+
+    #[test]
     fn coordinators_join_and_leave_one_at_a_time() {
         let voters = |ids: &[u64]| -> Vec<_> {
-            ids.iter()
-                .map(|&id| Coordinator { id, votes: true, ..Coordinator::default() })
-                .collect()
+            ids.iter().map(|&id| RaftMember { id, votes: true, ..RaftMember::default() }).collect()
         };
         let ids = [1, 2, 3, 14, 15];
         let step =

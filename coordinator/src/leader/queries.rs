@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_control::progress::{JobProgress, StorageJobProgress, Timeline};
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::settings::JobLimits;
@@ -110,18 +111,20 @@ impl Leader {
         attached.into_iter().chain(members).min_by_key(|(_, expiry)| *expiry)
     }
 
-    /// The progress of garbage collection, and on request the space of each protection group.
-    pub(crate) async fn gc_status(&self, with_groups: bool) -> rpc::CollectionReply {
-        let state = self.member.replica().read(State::clone);
+    pub(crate) fn gc_status(&self) -> api::GarbageCollection {
         let status = self.ask(|controllers, cx| Some(controllers.gc_status(cx)));
-        let mut status = status.unwrap_or_else(|| gc::point_counts(&state));
-        if with_groups {
-            let now_ms = self.now().unix_ms;
-            let own_bytes = self.ask(|controllers, _| controllers.own_bytes_by_group());
-            let groups = blocking::spawn(move || gc::group_space(&state, &own_bytes, now_ms));
-            status.groups = groups.await.unwrap_or_default();
-        }
-        status
+
+        status.unwrap_or_else(|| self.member.replica().read(gc::point_counts))
+    }
+
+    /// How each protection group fills storage.
+    pub(crate) async fn group_space(&self) -> Vec<api::GroupSpace> {
+        let state = self.member.replica().read(State::clone);
+        let now_ms = self.now().unix_ms;
+        let own_bytes = self.ask(|controllers, _| controllers.own_bytes_by_group());
+
+        let groups = blocking::spawn(move || gc::group_space(&state, &own_bytes, now_ms));
+        groups.await.unwrap_or_default()
     }
 
     /// Whether the controllers run. Waits a moment for those of a leader that was just elected.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use outrider_api as api;
 use outrider_control::offsite::{NoWorker, PROBE_TIMEOUT};
 use outrider_control::orphans::VmSurvey;
 use outrider_control::orphans::controller::{SURVEY_TIMEOUT, parse_survey};
@@ -91,7 +92,7 @@ impl Leader {
 
     /// Starts or continues the verification of one tree, or of everything, on one storage node or on
     /// all. Returns its progress.
-    pub(crate) fn verify(&self, id: &str, manifest: Vec<u8>, node: &str) -> Vec<rpc::NodeVerify> {
+    pub(crate) fn verify(&self, id: &str, manifest: Vec<u8>, node: &str) -> Vec<api::NodeVerification> {
         let order = rpc::VerifyOrder { id: id.to_owned(), manifest };
         let progress = self.tell(|controllers, cx| controllers.verify(order, node, cx));
         self.signals.dispatch.notify_one();

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_process::causes::with_causes;
+use outrider_proto::error_code;
 use outrider_proto::ids::{ChunkId, JobId, LeaseEpoch};
 use outrider_proto::record::Record;
 use outrider_proto::status::status;
 use outrider_proto::tree::{PageError, Substitutes, TreeWalk};
-use outrider_proto::{error_code, rpc};
 use outrider_storage_client::{
     ClientError, JobAccess, JobStore, JobTicket, Limits, StoreClient, TransportError,
 };
@@ -52,17 +53,14 @@ pub(crate) struct ReplicaCount {
 }
 
 /// Counts the replicas of a point for an operator who waits for the answer.
-pub(crate) async fn now(
-    leader: &Leader,
-    manifest: ChunkId,
-) -> Result<rpc::CountCopiesReply, Status> {
+pub(crate) async fn now(leader: &Leader, manifest: ChunkId) -> Result<api::ReplicaCount, Status> {
     let count = count_on_layout(leader, manifest, Some(INTERACTIVE_TIMEOUT)).await?;
-    Ok(rpc::CountCopiesReply {
+    Ok(api::ReplicaCount {
         reachable: count.fewest.unwrap_or(0).into(),
         wanted: leader.layout().replicas.into(),
         checked_records: count.records,
         sampled: count.sampled,
-        unreachable: count.unreachable.into_iter().collect(),
+        unreachable_nodes: count.unreachable.into_iter().collect(),
     })
 }
 

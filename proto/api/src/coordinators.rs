@@ -1,90 +1,82 @@
 //! The coordinators, and changes of their membership.
 
-use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::call::calls;
 use crate::general::Empty;
-use crate::list;
-use crate::view::view;
 
 calls! {
-    coordinators::coordinator_calls;
+    coordinator_calls;
 
     /// the coordinators, as they last reported themselves
     list: GET "/coordinators" () -> CoordinatorList, Viewer, any_member, cached;
     /// the members of Raft, as the leader sees them
-    membership: GET "/membership" () -> RaftMembership, Viewer, leader_only,
-        grpc(&["Operator.ListCoordinators"]);
+    membership: GET "/membership" () -> RaftMembership, Viewer, leader_only;
     /// add a coordinator that runs and waits; repeat it until nothing is waited for
-    add: POST "/coordinators" (AddCoordinatorRequest) -> CoordinatorAddition, Admin,
-        grpc(&["Operator.AddCoordinator"]);
+    add: POST "/coordinators" (AddCoordinatorRequest) -> CoordinatorAddition, Admin, unaudited,
+        idempotent;
     /// remove a coordinator, running or not
-    remove: DELETE "/coordinators/{coordinator}" () -> Empty, Admin,
-        grpc(&["Operator.RemoveCoordinator"]);
+    remove: DELETE "/coordinators/{coordinator}" () -> Empty, Admin, idempotent;
     /// transfer leadership to another coordinator
     transfer_leader: POST "/leader/transfer" (TransferLeaderRequest) -> NewLeader, Admin,
-        grpc(&["Operator.TransferLeader"]), example(r#"{"id": 2}"#);
+        example(r#"{"id": 2}"#);
     /// confirm a recovery of the coordinators, so that deletions resume
-    confirm_recovery: POST "/recovery/confirm" (Empty) -> RecoveryConfirmation, Admin,
-        grpc(&["Operator.ConfirmRecovery"]);
+    confirm_recovery: POST "/recovery/confirm" (Empty) -> RecoveryConfirmation, Admin, idempotent;
     /// confirm a clock that is before the newest recovery point, so that retention resumes
-    confirm_clock: POST "/clock/confirm" (Empty) -> ClockConfirmation, Admin,
-        grpc(&["Retention.ConfirmClock"]);
+    confirm_clock: POST "/clock/confirm" (Empty) -> ClockConfirmation, Admin, idempotent;
     /// the key-encryption keys by id, and which coordinator has which
-    keys: GET "/keys" () -> KeyStatus, Admin, leader_only, grpc(&["Keys.ShowKeys"]);
+    keys: GET "/keys" () -> KeyStatus, Admin, leader_only;
     /// activate a key that every coordinator has
-    rotate_key: POST "/keys/rotate" (RotateKeyRequest) -> KeyStatus, Admin,
-        grpc(&["Keys.RotateKey"]);
+    rotate_key: POST "/keys/rotate" (RotateKeyRequest) -> KeyStatus, Admin;
 }
 
-view! {
-    /// A coordinator, as it last reported itself.
-    CoordinatorStatus from |member: rpc::Member| {
-        id: u64,
-        address: String,
-        /// `leader`, `follower`, `learner`, `unreachable` or `outdated`.
-        role: String,
-        release: String,
-        /// Log entries that its state lacks.
-        behind: u64,
-        certificate_ends_unix_ms: u64,
-        free_bytes: u64,
-        /// Its clock minus that of the answering coordinator.
-        clock_offset_ms: i64,
-    }
+/// A coordinator, as it last reported itself.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct CoordinatorStatus {
+    pub id: u64,
+    pub address: String,
+    /// `leader`, `follower`, `learner`, `unreachable` or `outdated`.
+    pub role: String,
+    pub release: String,
+    /// Log entries that its state lacks.
+    pub behind: u64,
+    pub certificate_ends_unix_ms: u64,
+    pub free_bytes: u64,
+    /// Its clock minus that of the answering coordinator.
+    pub clock_offset_ms: i64,
 }
 
-view! {
-    CoordinatorList from |status: rpc::StatusReply| {
-        coordinators: Vec<CoordinatorStatus> = list(&status.members),
-        leader_id: u64,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct CoordinatorList {
+    pub coordinators: Vec<CoordinatorStatus>,
+    pub leader_id: u64,
 }
 
-view! {
-    /// A coordinator, as the leader sees it.
-    RaftMember from |member: rpc::Coordinator| {
-        id: u64,
-        /// In its certificate.
-        name: String,
-        address: String,
-        role: String,
-        votes: bool,
-        release: String,
-        /// The last log entry in its state.
-        applied: u64,
-        round_trip_us: u64,
-    }
+/// A coordinator, as the leader sees it.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct RaftMember {
+    pub id: u64,
+    /// In its certificate.
+    pub name: String,
+    pub address: String,
+    pub role: String,
+    pub votes: bool,
+    pub release: String,
+    /// The last log entry in its state.
+    pub applied: u64,
+    pub round_trip_us: u64,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RaftMembership {
     pub coordinators: Vec<RaftMember>,
+    /// The ids of present and former members. A new coordinator needs another one.
+    #[serde(default)]
+    pub used_ids: Vec<u64>,
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AddCoordinatorRequest {
     /// As in its configuration; a number that no coordinator ever had.
@@ -93,31 +85,31 @@ pub struct AddCoordinatorRequest {
     pub address: String,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct CoordinatorAddition {
     /// Repeat the call until this is empty: then the coordinator votes.
     pub waits: Vec<String>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TransferLeaderRequest {
     /// Of the new leader; 0: any other coordinator.
     pub id: u64,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct NewLeader {
     pub leader: u64,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct RecoveryConfirmation {
     /// False if there was nothing to confirm.
     pub confirmed: bool,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ClockConfirmation {
     /// What the leader's clock showed.
     pub now_unix_ms: u64,
@@ -125,43 +117,34 @@ pub struct ClockConfirmation {
     pub misdated_points: u64,
 }
 
-impl From<rpc::ConfirmClockReply> for ClockConfirmation {
-    fn from(reply: rpc::ConfirmClockReply) -> Self {
-        Self { now_unix_ms: reply.now_unix_ms, misdated_points: reply.misdated_points }
-    }
+/// The key-encryption keys of a fabric, by their ids.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct KeyStatus {
+    /// All that have been active, oldest first. The last one is active.
+    pub keys: Vec<FabricKey>,
+    pub coordinators: Vec<CoordinatorKeys>,
+    /// Why no state backup contains a rotation yet; empty otherwise.
+    pub not_durable: String,
 }
 
-view! {
-    /// The key-encryption keys of a fabric, by their ids.
-    KeyStatus from |status: rpc::KeyStatus| {
-        /// All that have been active, oldest first. The last one is active.
-        keys: Vec<FabricKey>,
-        coordinators: Vec<CoordinatorKeys>,
-        /// Why no state backup contains a rotation yet; empty otherwise.
-        not_durable: String,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct FabricKey {
+    pub id: String,
+    /// 0 for the fabric's first key.
+    pub activated_unix_ms: u64,
+    pub activated_by: String,
 }
 
-view! {
-    FabricKey from |key: rpc::FabricKey| {
-        id: String,
-        /// 0 for the fabric's first key.
-        activated_unix_ms: u64,
-        activated_by: String,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct CoordinatorKeys {
+    pub id: u64,
+    pub name: String,
+    pub reachable: bool,
+    /// The keys in its key file, oldest first.
+    pub keys: Vec<String>,
 }
 
-view! {
-    CoordinatorKeys from |member: rpc::CoordinatorKeys| {
-        id: u64,
-        name: String,
-        reachable: bool,
-        /// The keys in its key file, oldest first.
-        keys: Vec<String>,
-    }
-}
-
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RotateKeyRequest {
     /// Ids of all keys in the new recovery kit, as `outrider key new --json` prints them.

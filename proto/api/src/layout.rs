@@ -6,39 +6,33 @@ use utoipa::ToSchema;
 
 use crate::call::calls;
 use crate::general::Empty;
-use crate::list;
 use crate::view::view;
 
 calls! {
-    layout::layout_calls;
+    layout_calls;
 
     /// which storage nodes keep each placement group, and what is moving
-    show: GET "/storage/layout" () -> StorageLayout, Viewer, leader_only,
-        grpc(&["StorageLayout.ShowLayout"]);
+    show: GET "/storage/layout" () -> StorageLayout, Viewer, leader_only;
     /// what applying the layout would move; changes nothing
     plan: POST "/storage/layout/plan" (ApplyLayoutRequest) -> StorageLayout, Admin, unaudited,
-        grpc(&["StorageLayout.ChangeLayout"]);
+        idempotent;
     /// rebalance data across all storage nodes, new ones included
     apply: POST "/storage/layout/apply" (ApplyLayoutRequest) -> StorageLayout, Admin,
-        grpc(&["StorageLayout.ChangeLayout"]), example(r#"{"copies": 3}"#);
+        example(r#"{"copies": 3}"#);
     /// move all replicas off a storage node, or cancel that
-    drain: POST "/storage/nodes/{node}/drain" (DrainRequest) -> StorageLayout, Admin,
-        grpc(&["StorageLayout.ChangeLayout"]), example("{}");
+    drain: POST "/storage/nodes/{node}/drain" (DrainRequest) -> StorageLayout, Admin, example("{}");
     /// let a new storage node take the place of this one
-    replace: POST "/storage/nodes/{node}/replace" (ReplaceNodeRequest) -> StorageLayout, Admin,
-        grpc(&["StorageLayout.ChangeLayout"]);
+    replace: POST "/storage/nodes/{node}/replace" (ReplaceNodeRequest) -> StorageLayout, Admin;
     /// set a storage node's capacity for the next layout
     set_capacity: POST "/storage/nodes/{node}/capacity" (NodeCapacityRequest) -> StorageLayout,
-        Admin, grpc(&["StorageLayout.ChangeLayout"]);
+        Admin;
     /// set a storage node's zone (failure domain) for the next layout
-    set_zone: POST "/storage/nodes/{node}/zone" (NodeZoneRequest) -> StorageLayout, Admin,
-        grpc(&["StorageLayout.ChangeLayout"]);
+    set_zone: POST "/storage/nodes/{node}/zone" (NodeZoneRequest) -> StorageLayout, Admin;
     /// remove a drained or lost storage node
-    remove: DELETE "/storage/nodes/{node}" (RemoveNodeRequest) -> StorageLayout, Admin,
-        grpc(&["StorageLayout.ChangeLayout"]);
+    remove: DELETE "/storage/nodes/{node}" (RemoveNodeRequest) -> StorageLayout, Admin;
     /// let a storage node whose disk was replaced or lost continue with an empty data folder
     accept_empty: POST "/storage/nodes/{node}/accept-empty" (Empty) -> StorageLayout, Admin,
-        grpc(&["StorageLayout.AcceptEmptyNode"]);
+        idempotent;
 }
 
 view! {
@@ -48,64 +42,86 @@ view! {
         replicas: u32,
         /// Replicas that must be on disk before a recovery point is committed.
         min_durable: u32,
+        /// Names of the storage nodes in it.
+        #[serde(default)]
+        nodes: Vec<String> = layout.nodes.iter().map(|node| node.name.clone()).collect(),
     }
 }
 
-view! {
-    StorageLayout from |layout: rpc::LayoutReply| {
-        epoch: u64,
-        /// Replicas of each chunk.
-        copies: u32,
-        min_durable: u32,
-        moving_groups: u32 = layout.moving_pgs,
-        /// About so much is still to be copied.
-        left_bytes: u64,
-        /// What is in the way, and what to do.
-        waits: Vec<String>,
-        /// The moves for the last change have not begun.
-        unplanned: bool,
-        /// A replica has not confirmed yet that it holds what recovery points need.
-        unconfirmed_groups: u32 = layout.unconfirmed_pgs,
-        /// Recovery points need records of them that no storage node has.
-        lost_groups: u32 = layout.lost_pgs,
-        /// How this layout endangers the data, and what to do.
-        warnings: Vec<String>,
-        nodes: Vec<LayoutNode>,
-        groups: Vec<PlacementGroup> = list(&layout.pgs),
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct StorageLayout {
+    pub epoch: u64,
+    /// Replicas of each chunk.
+    pub copies: u32,
+    pub min_durable: u32,
+    pub moving_groups: u32,
+    /// About so much is still to be copied.
+    pub left_bytes: u64,
+    /// What is in the way, and what to do.
+    pub waits: Vec<String>,
+    /// The moves for the last change have not begun.
+    pub unplanned: bool,
+    /// A replica has not confirmed yet that it holds what recovery points need.
+    pub unconfirmed_groups: u32,
+    /// Recovery points need records of them that no storage node has.
+    pub lost_groups: u32,
+    /// How this layout endangers the data, and what to do.
+    pub warnings: Vec<String>,
+    pub nodes: Vec<LayoutNode>,
+    pub groups: Vec<PlacementGroup>,
+    /// The names of the storage nodes that have left the fabric.
+    #[serde(default)]
+    pub removed_nodes: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct LayoutNode {
+    pub name: String,
+    pub standing: String,
+    pub state: String,
+    pub zone: String,
+    pub capacity_bytes: u64,
+    pub stored_bytes: u64,
+    pub free_bytes: u64,
+    pub groups: u32,
+    /// When all data has moved.
+    pub groups_to_be: u32,
+    pub left_bytes: u64,
+    /// What to do with it.
+    pub next: String,
+    /// Its release; empty if it is not connected.
+    pub version: String,
+    /// False once the other storage nodes need nothing of it, and before it gets its first
+    /// replicas. Release 0.6 does not report it.
+    #[serde(default)]
+    pub in_layout: Option<bool>,
+}
+
+impl LayoutNode {
+    /// Whether the layout is known to need it.
+    #[must_use]
+    pub fn is_needed(&self) -> bool {
+        self.in_layout == Some(true) || self.groups > 0 || self.groups_to_be > 0
+    }
+
+    /// Whether the layout is known not to need it. A drained node is needed until the others have
+    /// its named records, too.
+    #[must_use]
+    pub fn is_released(&self) -> bool {
+        self.in_layout == Some(false)
     }
 }
 
-view! {
-    LayoutNode from |node: rpc::StoragePlace| {
-        name: String,
-        standing: String,
-        state: String,
-        zone: String,
-        capacity_bytes: u64,
-        stored_bytes: u64,
-        free_bytes: u64,
-        groups: u32 = node.pgs,
-        /// When all data has moved.
-        groups_to_be: u32 = node.pgs_to_be,
-        left_bytes: u64,
-        /// What to do with it.
-        next: String,
-        /// Its release; empty if it is not connected.
-        version: String,
-    }
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct PlacementGroup {
+    pub group: u32,
+    pub nodes: Vec<String>,
+    /// The replicas that it gets; empty if it stays.
+    pub to: Vec<String>,
+    pub phase: String,
 }
 
-view! {
-    PlacementGroup from |group: rpc::PgPlace| {
-        group: u32 = group.pg,
-        nodes: Vec<String>,
-        /// The replicas that it gets; empty if it stays.
-        to: Vec<String>,
-        phase: String,
-    }
-}
-
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ApplyLayoutRequest {
     /// Replicas of each chunk; 0: as now.
@@ -114,18 +130,7 @@ pub struct ApplyLayoutRequest {
     pub min_durable: u8,
 }
 
-impl From<ApplyLayoutRequest> for rpc::ChangeLayoutRequest {
-    fn from(request: ApplyLayoutRequest) -> Self {
-        Self {
-            action: rpc::LayoutAction::Apply.into(),
-            copies: request.copies.into(),
-            min_durable: request.min_durable.into(),
-            ..Self::default()
-        }
-    }
-}
-
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct DrainRequest {
     /// The storage node keeps its replicas after all.
@@ -134,14 +139,14 @@ pub struct DrainRequest {
     pub dry_run: bool,
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReplaceNodeRequest {
     /// The storage node that takes its place; it has joined and keeps nothing yet.
     pub new: String,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct RemoveNodeRequest {
     /// Its machine is gone for good; its replicas are rebuilt from the others.
@@ -150,13 +155,13 @@ pub struct RemoveNodeRequest {
     pub lose_data: bool,
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodeCapacityRequest {
     pub capacity_bytes: u64,
 }
 
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodeZoneRequest {
     /// The failure domain: a rack, a room, a site.

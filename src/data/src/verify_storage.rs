@@ -5,9 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use outrider_api::storage::StorageVerification;
+use outrider_api as api;
 use outrider_client::Operator;
-use outrider_proto::rpc;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use uuid::Uuid;
@@ -44,9 +43,9 @@ pub async fn run(args: Verify, json: bool) -> CommandResult {
     let node = args.node.unwrap_or_default();
     let reply = read_all(&operator, point, node, json).await?;
     let all_read = !reply.nodes.is_empty() && reply.nodes.iter().all(|node| node.state == "done");
-    let whole = all_read && reply.damaged.is_empty();
+    let whole = all_read && reply.damaged_points.is_empty();
     if json {
-        output::result(whole, &StorageVerification::from(&reply));
+        output::result(whole, &reply);
     } else {
         show(&reply, all_read);
     }
@@ -59,13 +58,15 @@ pub(crate) async fn read_all(
     point_id: String,
     node: String,
     json: bool,
-) -> Result<rpc::VerifyStorageReply, CommandError> {
-    let request = rpc::VerifyStorageRequest { id: Uuid::new_v4().to_string(), point_id, node };
+) -> Result<api::StorageVerification, CommandError> {
+    let request = api::VerifyStorageRequest { id: Uuid::new_v4().to_string(), point_id, node };
     let shows = !json && std::io::stderr().is_terminal();
     let work = AwaitedWork::new(operator, "the verification", "outrider job list");
+    let ask = || operator.call(api::storage_calls::verify(), &request);
+
     let mut reported = String::new();
     let reply = loop {
-        let reply = work.poll(|| operator.verify_storage(request.clone())).await?;
+        let reply = work.poll(ask).await?.verification;
         if reply.nodes.iter().all(is_over) {
             break reply;
         }
@@ -82,34 +83,32 @@ pub(crate) async fn read_all(
     Ok(reply)
 }
 
-fn is_over(node: &rpc::NodeVerify) -> bool {
+fn is_over(node: &api::NodeVerification) -> bool {
     matches!(node.state.as_str(), "done" | "offline" | "cut off")
 }
 
-fn progress(node: &rpc::NodeVerify) -> String {
-    let read = node.progress.clone().unwrap_or_default();
-    let share = match read.total_bytes {
-        0 => bytes(read.bytes),
-        total => format!("{}%", read.bytes.min(total) * 100 / total),
+fn progress(node: &api::NodeVerification) -> String {
+    let share = match node.total_bytes {
+        0 => bytes(node.bytes),
+        total => format!("{}%", node.bytes.min(total) * 100 / total),
     };
     format!("{}: {} {share}", node.node, node.state)
 }
 
-fn show(reply: &rpc::VerifyStorageReply, all_read: bool) {
+fn show(reply: &api::StorageVerification, all_read: bool) {
     let rows = reply.nodes.iter().map(|node| {
-        let read = node.progress.clone().unwrap_or_default();
         [
             node.node.clone(),
             node.state.clone(),
-            read.records.to_string(),
-            bytes(read.bytes),
-            read.damaged.to_string(),
-            node.lost.to_string(),
+            node.records.to_string(),
+            bytes(node.bytes),
+            node.damaged_records.to_string(),
+            node.lost_records.to_string(),
         ]
     });
     let headers = ["storage", "state", "records", "read", "damaged", "lost"];
     println!("{}", output::right(output::table(headers, rows.collect()), &[2, 3, 4, 5]));
-    for point in &reply.damaged {
+    for point in &reply.damaged_points {
         let of_vm = match point.vm_name.as_str() {
             "" => String::new(),
             name => format!(" of VM {name:?}"),
@@ -122,15 +121,14 @@ fn show(reply: &rpc::VerifyStorageReply, all_read: bool) {
         );
         println!("    {}", point.remedy);
     }
-    let healed: u64 =
-        reply.nodes.iter().filter_map(|n| n.progress.as_ref()).map(|p| p.damaged).sum();
-    let end = match (all_read, reply.damaged.is_empty()) {
+    let healed: u64 = reply.nodes.iter().map(|node| node.damaged_records).sum();
+    let end = match (all_read, reply.damaged_points.is_empty()) {
         (false, _) if reply.nodes.iter().any(|node| node.state == "cut off") => {
             "a storage node could not read pages from the others: start them all, check the \
              network between them, and verify again"
         }
         (false, _) => "not all storage nodes took part: start them, and verify again",
-        (true, true) if reply.nodes.iter().any(|node| node.lost > 0) => {
+        (true, true) if reply.nodes.iter().any(|node| node.lost_records > 0) => {
             "the listed recovery points are intact, but other records are lost or cannot be read: \
              check the disks; `outrider storage gc run` names any unlisted point that needs them"
         }

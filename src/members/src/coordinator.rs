@@ -5,9 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use outrider_api::alerts::AlertDelivery;
-use outrider_api::coordinators::{NewLeader, RaftMember, RaftMembership};
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_setup::config::ProcessRole;
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
@@ -119,8 +117,8 @@ pub(super) async fn run(command: CoordinatorCommand, json: bool) -> CommandResul
             let found =
                 all.filter(|member| member.id.to_string() == wanted || member.name == wanted);
             let member = show::one("coordinator", &wanted, found)?;
-            let view = RaftMember::from(&member);
-            show::print(json, ("coordinator", view), HEADERS.into_iter().zip(row(member)));
+            let fields = HEADERS.into_iter().zip(row(member.clone()));
+            show::print(json, ("coordinator", member), fields);
             Ok(ExitCode::SUCCESS)
         }
         CoordinatorCommand::Add(args) => add(args, json).await,
@@ -131,10 +129,8 @@ pub(super) async fn run(command: CoordinatorCommand, json: bool) -> CommandResul
         CoordinatorCommand::Recover(args) => Box::pin(recover::recover(args, json)).await,
         CoordinatorCommand::ForceNew(args) => Box::pin(recover::force_new(args, json)).await,
         CoordinatorCommand::Remove(args) => {
-            args.connection
-                .open()?
-                .remove_coordinator(rpc::RemoveCoordinatorRequest { id: args.id })
-                .await?;
+            let remove = api::coordinator_calls::remove().of(&args.id.to_string());
+            args.connection.open()?.call(remove, &()).await?;
             let text = format!(
                 "coordinator {} is removed; stop its process, and take it out of `members` and of the lists of coordinators",
                 args.id
@@ -142,11 +138,10 @@ pub(super) async fn run(command: CoordinatorCommand, json: bool) -> CommandResul
             Ok(describe(json, &text, &RemovedOutput { removed: args.id }))
         }
         CoordinatorCommand::TransferLeader(args) => {
-            let to = args.id.unwrap_or_default();
-            let request = rpc::TransferLeaderRequest { id: to };
-            let leader = args.connection.open()?.transfer_leader(request).await?.leader;
-            let text = format!("coordinator {leader} leads");
-            Ok(describe(json, &text, &NewLeader { leader }))
+            let operator = args.connection.open()?;
+            let request = api::TransferLeaderRequest { id: args.id.unwrap_or_default() };
+            let new = operator.call(api::coordinator_calls::transfer_leader(), &request).await?;
+            Ok(describe(json, &format!("coordinator {} leads", new.leader), &new))
         }
     }
 }
@@ -161,11 +156,13 @@ fn describe(json: bool, text: &str, object: &impl Serialize) -> ExitCode {
 }
 
 async fn list(connection: &Connection, json: bool) -> CommandResult {
-    let all = connection.open()?.coordinators().await?;
+    let membership = connection.open()?.call(api::coordinator_calls::membership(), &()).await?;
     if json {
-        output::result(true, &RaftMembership { coordinators: outrider_api::list(&all) });
+        output::result(true, &membership);
         return Ok(ExitCode::SUCCESS);
     }
+
+    let all = membership.coordinators;
     let voters = all.iter().filter(|c| c.votes).count();
     let rows = all.into_iter().map(row);
     println!("{}", output::right(output::table(HEADERS, rows.collect()), &[0, 5, 6]));
@@ -182,12 +179,13 @@ async fn add(args: Add, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
     let until = Instant::now() + args.timeout;
     let work = AwaitedWork::new(&operator, "the addition", "outrider coordinator list");
+    let request = api::AddCoordinatorRequest { id: args.id, address: args.address.clone() };
+    let ask = || operator.call(api::coordinator_calls::add(), &request);
+
     let mut shown = Vec::new();
     loop {
-        let request = rpc::AddCoordinatorRequest { id: args.id, address: args.address.clone() };
         let time_left = until.saturating_duration_since(Instant::now());
-        let waits =
-            work.poll_within(time_left, || operator.add_coordinator(request.clone())).await?.waits;
+        let waits = work.poll_within(time_left, ask).await?.waits;
         if waits.is_empty() {
             let text = format!(
                 "coordinator {} votes; the other members learn its address {} by themselves",
@@ -230,17 +228,15 @@ async fn test_alerts(args: &TestAlerts, json: bool) -> CommandResult {
     Ok(print_alert_test(results, json))
 }
 
-pub(super) fn print_alert_test(results: Vec<AlertDelivery>, json: bool) -> ExitCode {
+pub(super) fn print_alert_test(results: Vec<api::AlertDelivery>, json: bool) -> ExitCode {
     let has_failed = results.iter().any(|result| result.error.is_some());
     if json {
-        let receivers = results.into_iter().map(|AlertDelivery { name, error }| AlertTestResult {
-            receiver: name,
-            ok: error.is_none(),
-            error,
+        let receivers = results.into_iter().map(|api::AlertDelivery { name, error }| {
+            AlertTestResult { receiver: name, ok: error.is_none(), error }
         });
         output::json(&AlertTestOutput { receivers: receivers.collect() });
     } else {
-        for AlertDelivery { name, error } in results {
+        for api::AlertDelivery { name, error } in results {
             match error {
                 None => println!("{name}: sent"),
                 Some(reason) => println!("{name}: NOT SENT, {reason}"),
@@ -252,7 +248,7 @@ pub(super) fn print_alert_test(results: Vec<AlertDelivery>, json: bool) -> ExitC
 
 const HEADERS: [&str; 8] = ["id", "name", "address", "role", "votes", "entry", "away", "release"];
 
-fn row(c: rpc::Coordinator) -> [String; 8] {
+fn row(c: api::RaftMember) -> [String; 8] {
     let away = match c.round_trip_us {
         0 => "-".to_owned(),
         us => output::millis(us.div_ceil(1000)),

@@ -5,12 +5,12 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use outrider_api::coordinators::KeyStatus;
+use outrider_api as api;
 use outrider_client::OUTAGE_TIMEOUT;
 use outrider_coordinator::Config;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::shell::quote;
-use outrider_proto::{error_code, rpc, status};
+use outrider_proto::{error_code, status};
 use outrider_setup::config::{ProcessRole, load_as_service};
 use outrider_setup::keys;
 use outrider_terminal::{CommandResult, duration, output};
@@ -86,7 +86,7 @@ struct InstallOutput<'a> {
 pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     match command {
         Command::Show(connection) => {
-            show(&connection.open()?.show_keys(rpc::ShowKeysRequest {}).await?, json);
+            show(&connection.open()?.call(api::coordinator_calls::keys(), &()).await?, json);
             Ok(ExitCode::SUCCESS)
         }
         Command::New { kit, to } => new_kit(&kit, &to, json),
@@ -94,7 +94,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Rotate { kit, dry_run, wait, timeout, connection } => {
             let kit_keys = RecoveryKit::load(&kit)?.kek.ids();
             let timeout = if wait { timeout } else { Duration::ZERO };
-            rotate(rpc::RotateKeyRequest { kit_keys, dry_run }, timeout, &connection, json).await
+            rotate(api::RotateKeyRequest { kit_keys, dry_run }, timeout, &connection, json).await
         }
     }
 }
@@ -133,18 +133,20 @@ fn install(kit: &Path, destination: KeyFile, json: bool) -> CommandResult {
 }
 
 async fn rotate(
-    request: rpc::RotateKeyRequest,
+    request: api::RotateKeyRequest,
     timeout: Duration,
     connection: &Connection,
     json: bool,
 ) -> CommandResult {
     let operator = connection.open()?;
+    let ask = || operator.call(api::coordinator_calls::rotate_key(), &request);
+
     let began = Instant::now();
     let mut reported = String::new();
     let keys = loop {
         // A call that may have taken effect fails in another way than an outage, and is not repeated.
         let time_left = timeout.saturating_sub(began.elapsed()).min(OUTAGE_TIMEOUT);
-        match operator.outlast(time_left, || operator.rotate_key(request.clone())).await {
+        match operator.outlast(time_left, ask).await {
             Err(refusal) if is_temporary(&refusal) && began.elapsed() < timeout => {
                 if refusal.message() != reported {
                     refusal.message().clone_into(&mut reported);
@@ -177,9 +179,9 @@ fn is_temporary(refusal: &tonic::Status) -> bool {
     status::detail(refusal).is_some_and(|detail| detail.code == error_code::KEY_NOT_INSTALLED.code)
 }
 
-fn show(status: &rpc::KeyStatus, json: bool) {
+fn show(status: &api::KeyStatus, json: bool) {
     if json {
-        return output::result(true, &KeyStatus::from(status));
+        return output::result(true, status);
     }
     let active = status.keys.last().map_or("", |key| &key.id);
     let keys = status.keys.iter().map(|key| {

@@ -14,7 +14,7 @@ use outrider_proto::ids::{FabricId, LayoutEpoch, NodeIncarnation, SessionId};
 use outrider_proto::layout::StorageNode;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
-use outrider_proto::rpc::operator_client::OperatorClient;
+use outrider_proto::rpc::discovery_client::DiscoveryClient;
 use outrider_storage_client::quic::QuicTransport;
 use outrider_storage_client::transport::{ChunkTransport, SessionRequest};
 use outrider_storage_client::{ClientRole, Limits};
@@ -130,7 +130,7 @@ async fn connections_leave_from_the_preferred_network_and_never_through_a_forbid
     let dial = async |text: &str, to: SocketAddr| {
         let leader = LeaderClient::new(vec![to.to_string()], identity.clone()).over(network(text));
         let channel = leader.channel().await?;
-        OperatorClient::new(channel).status(rpc::StatusRequest {}).await.map(drop)
+        DiscoveryClient::new(channel).check_writable(rpc::CheckWritableRequest {}).await.map(drop)
     };
     let received = tokio::time::timeout(DEADLINE, async {
         tokio::select! {

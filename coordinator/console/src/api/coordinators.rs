@@ -1,69 +1,55 @@
 //! The coordinators, and changes of their membership.
 
-use outrider_api::coordinators::{
-    AddCoordinatorRequest, ClockConfirmation, CoordinatorAddition, CoordinatorList, KeyStatus,
-    NewLeader, RaftMembership, RecoveryConfirmation, RotateKeyRequest, TransferLeaderRequest,
-};
-use outrider_api::general::Empty;
-use outrider_proto::rpc;
+use outrider_api as api;
 
-use crate::error::{ApiError, ApiResult};
+use crate::error::ApiResult;
 use crate::http::call::Call;
 use crate::http::route::Route;
 
 pub(super) fn routes() -> Vec<Route> {
-    outrider_api::coordinator_calls!(Route)
+    api::coordinator_calls!(Route)
 }
 
-async fn list(call: Call) -> ApiResult<CoordinatorList> {
-    Ok((&call.operator().member_status(rpc::StatusRequest {}).await?).into())
+async fn list(call: Call) -> ApiResult<api::CoordinatorList> {
+    let status = call.operator().fabric_status().await?;
+
+    Ok(api::CoordinatorList { coordinators: status.members, leader_id: status.leader_id })
 }
 
-async fn membership(call: Call) -> ApiResult<RaftMembership> {
-    let reply = call.operator().list_coordinators(rpc::ListCoordinatorsRequest {}).await?;
-    Ok(RaftMembership { coordinators: outrider_api::list(&reply.coordinators) })
+async fn membership(call: Call) -> ApiResult<api::RaftMembership> {
+    Ok(call.operator().membership())
 }
 
 async fn add(
     call: Call,
-    AddCoordinatorRequest { id, address }: AddCoordinatorRequest,
-) -> ApiResult<CoordinatorAddition> {
-    let reply = call.operator().add_coordinator(rpc::AddCoordinatorRequest { id, address }).await?;
-    Ok(CoordinatorAddition { waits: reply.waits })
+    request: api::AddCoordinatorRequest,
+) -> ApiResult<api::CoordinatorAddition> {
+    Ok(call.operator().add_coordinator(request).await?)
 }
 
-async fn remove(call: Call) -> ApiResult<Empty> {
-    let text = call.parameter("coordinator");
-    let id = text.parse().map_err(|_| {
-        ApiError::bad_request(format!("{text:?} is not the number of a coordinator"))
-    })?;
-    call.operator().remove_coordinator(rpc::RemoveCoordinatorRequest { id }).await?;
-    Ok(Empty {})
+async fn remove(call: Call) -> ApiResult<api::Empty> {
+    Ok(call.operator().remove_coordinator(&call.parameter("coordinator")).await?)
 }
 
 async fn transfer_leader(
     call: Call,
-    TransferLeaderRequest { id }: TransferLeaderRequest,
-) -> ApiResult<NewLeader> {
-    let reply = call.operator().transfer_leader(rpc::TransferLeaderRequest { id }).await?;
-    Ok(NewLeader { leader: reply.leader })
+    request: api::TransferLeaderRequest,
+) -> ApiResult<api::NewLeader> {
+    Ok(call.operator().transfer_leader(request).await?)
 }
 
-async fn confirm_recovery(call: Call, _: Empty) -> ApiResult<RecoveryConfirmation> {
-    let reply = call.operator().confirm_recovery(rpc::ConfirmRecoveryRequest {}).await?;
-    Ok(RecoveryConfirmation { confirmed: reply.confirmed })
+async fn confirm_recovery(call: Call, _: api::Empty) -> ApiResult<api::RecoveryConfirmation> {
+    Ok(call.operator().confirm_recovery().await?)
 }
 
-async fn confirm_clock(call: Call, _: Empty) -> ApiResult<ClockConfirmation> {
-    let reply = call.operator().confirm_clock(rpc::ConfirmClockRequest {}).await?;
-    Ok(reply.into())
+async fn confirm_clock(call: Call, _: api::Empty) -> ApiResult<api::ClockConfirmation> {
+    Ok(call.operator().confirm_clock().await?)
 }
 
-async fn keys(call: Call) -> ApiResult<KeyStatus> {
-    Ok((&call.operator().show_keys(rpc::ShowKeysRequest {}).await?).into())
+async fn keys(call: Call) -> ApiResult<api::KeyStatus> {
+    Ok(call.operator().key_status().await?)
 }
 
-async fn rotate_key(call: Call, request: RotateKeyRequest) -> ApiResult<KeyStatus> {
-    let request = rpc::RotateKeyRequest { kit_keys: request.kit_keys, dry_run: request.dry_run };
-    Ok((&call.operator().rotate_key(request).await?).into())
+async fn rotate_key(call: Call, request: api::RotateKeyRequest) -> ApiResult<api::KeyStatus> {
+    Ok(call.operator().rotate_key(request).await?)
 }

@@ -5,12 +5,12 @@
 
 use std::path::Path;
 
+use outrider_api::StorageNodeStatus;
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::identity::{Validity, unix_now};
 use outrider_process::secret::kek::load_kek;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::role::Role;
-use outrider_proto::rpc;
 use outrider_setup::fabric::{FabricDir, KIT_FILE};
 use outrider_setup::keys;
 use outrider_setup::member::MemberSpec;
@@ -31,7 +31,7 @@ impl FabricSecrets {
         &self,
         api: &ApiClient,
         dir: &Path,
-        registered: &[rpc::StorageNode],
+        registered: &[StorageNodeStatus],
         log: fn(&str),
     ) -> Result<(), KubernetesError> {
         if !dir.join("ca").join("ca.key").exists() {

@@ -4,10 +4,12 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use outrider_api::storage::GarbageCollection;
-use outrider_proto::rpc;
+use outrider_api as api;
+use outrider_client::Operator;
+use outrider_proto::status::detail;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
+use tonic::{Code, Status};
 
 use crate::connect::Connection;
 use crate::wait::{AwaitedWork, WaitArgs};
@@ -36,25 +38,46 @@ pub(crate) enum Gc {
 }
 
 pub(crate) async fn run(command: Gc, json: bool) -> CommandResult {
-    let (connection, run, confirm, wait) = match &command {
-        Gc::Status(connection) => (connection, false, false, WaitArgs::default()),
-        Gc::Run { wait, connection } => (connection, true, false, *wait),
-        Gc::Confirm(connection) => (connection, false, true, WaitArgs::default()),
+    let now = match command {
+        Gc::Status(connection) => status(&connection.open()?).await?,
+        Gc::Confirm(connection) => confirm(&connection.open()?).await?,
+        Gc::Run { wait, connection } if wait.wait => {
+            return run_to_end(&connection.open()?, wait, json).await;
+        }
+        Gc::Run { connection, .. } => start(&connection.open()?).await?,
     };
-    let operator = connection.open()?;
-    let ask =
-        |run, confirm| operator.collection(rpc::CollectionRequest { run, confirm, groups: false });
-    let before = ask(false, false).await?;
-    if confirm && before.state != "needs confirmation" {
-        return Err(CommandError::refused("no garbage collection waits for a confirmation")
-            .hint("See `outrider storage gc status`."));
-    }
-    let mut now = ask(run, confirm).await?;
 
-    let work = AwaitedWork::new(&operator, "the garbage collection", "outrider storage gc status");
+    show(&now, json);
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn status(operator: &Operator) -> Result<api::GarbageCollection, Status> {
+    operator.call(api::storage_calls::gc_status(), &()).await
+}
+
+async fn start(operator: &Operator) -> Result<api::GarbageCollection, Status> {
+    operator.call(api::storage_calls::run_gc(), &api::Empty {}).await
+}
+
+async fn confirm(operator: &Operator) -> Result<api::GarbageCollection, CommandError> {
+    match operator.call(api::storage_calls::confirm_gc(), &api::Empty {}).await {
+        Err(refusal)
+            if refusal.code() == Code::FailedPrecondition && detail(&refusal).is_none() =>
+        {
+            Err(CommandError::refused(refusal.message()).hint("See `outrider storage gc status`."))
+        }
+        answer => Ok(answer?),
+    }
+}
+
+async fn run_to_end(operator: &Operator, wait: WaitArgs, json: bool) -> CommandResult {
+    let before = status(operator).await?;
+    let mut now = start(operator).await?;
+
+    let work = AwaitedWork::new(operator, "the garbage collection", "outrider storage gc status");
     let ended = async {
         let mut state_began = Instant::now();
-        while wait.wait && !has_finished(&before, &now) {
+        while !has_finished(&before, &now) {
             let is_blocked = now.state == "blocked" && state_began.elapsed() > MAX_BLOCKED_TIME;
             if is_blocked || now.state == "needs confirmation" {
                 return Ok(ExitCode::FAILURE);
@@ -62,28 +85,34 @@ pub(crate) async fn run(command: Gc, json: bool) -> CommandResult {
 
             tokio::time::sleep(POLL_INTERVAL).await;
             let asks_again = now.state == "idle" && state_began.elapsed() > MAX_IDLE_TIME;
-            let next = work.poll(|| ask(asks_again, false)).await?;
+            let next = if asks_again {
+                work.poll(|| start(operator)).await?
+            } else {
+                work.poll(|| status(operator)).await?
+            };
             if asks_again || next.state != now.state {
                 state_began = Instant::now();
             }
             now = next;
         }
-        let has_failed = wait.wait && now.nodes.iter().any(|node| !node.problem.is_empty());
+
+        let has_failed = now.nodes.iter().any(|node| !node.problem.is_empty());
         Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     };
+
     let exit = wait.until(&work, ended).await?;
     show(&now, json);
     Ok(exit)
 }
 
 /// A new leader knows of no earlier run, and reports the time 0.
-fn has_finished(before: &rpc::CollectionReply, now: &rpc::CollectionReply) -> bool {
+fn has_finished(before: &api::GarbageCollection, now: &api::GarbageCollection) -> bool {
     now.last_unix_ms != 0 && now.last_unix_ms != before.last_unix_ms
 }
 
-fn show(now: &rpc::CollectionReply, json: bool) {
+fn show(now: &api::GarbageCollection, json: bool) {
     if json {
-        output::result(true, &GarbageCollection::from(now));
+        output::result(true, now);
         return;
     }
     println!("state       {}", now.state);

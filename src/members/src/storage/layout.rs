@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use outrider_api::layout::{LayoutNode, StorageLayout};
+use outrider_api as api;
 use outrider_client::Operator;
-use outrider_proto::rpc::{self, LayoutAction};
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 
@@ -48,6 +48,7 @@ pub(crate) struct ReplicaOptions {
 #[derive(Debug, Args)]
 pub(crate) struct Drain {
     /// The storage node
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     node: String,
     /// Cancel the drain; the storage node keeps its replicas
     #[arg(long, conflicts_with = "wait")]
@@ -64,6 +65,7 @@ pub(crate) struct Drain {
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
     /// The storage node
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     node: String,
     /// Its machine is gone for good: its replicas are rebuilt from the others
     #[arg(long)]
@@ -78,6 +80,7 @@ pub(crate) struct Remove {
 #[derive(Debug, Args)]
 pub(crate) struct Replace {
     /// The storage node to drain
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     old: String,
     /// The one that takes its place; it has joined and holds no replicas yet
     new: String,
@@ -90,6 +93,7 @@ pub(crate) struct Replace {
 #[derive(Debug, Args)]
 pub(crate) struct SetCapacity {
     /// The storage node
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     node: String,
     /// Its share of all replicas follows from it, for example "8 TiB"
     #[arg(value_parser = outrider_proto::quantity::size)]
@@ -101,6 +105,7 @@ pub(crate) struct SetCapacity {
 #[derive(Debug, Args)]
 pub(crate) struct SetZone {
     /// The storage node
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
     node: String,
     /// The failure domain: a rack, a room, a site
     zone: String,
@@ -113,56 +118,54 @@ pub(crate) async fn layout(command: Layout, json: bool) -> CommandResult {
         Layout::Show(connection) => {
             let now = connection.open()?.show_layout().await?;
             if json {
-                output::result(true, &StorageLayout::from(&now));
+                output::result(true, &now);
             } else {
                 groups(&now);
             }
             Ok(ExitCode::SUCCESS)
         }
-        Layout::Apply { wanted, dry_run: true, .. } => {
-            dry_run(&wanted.connection, request(&wanted), json).await
-        }
-        Layout::Apply { wanted, wait, .. } => {
-            change(&wanted.connection, request(&wanted), wait, json).await
-        }
+        Layout::Apply { wanted, dry_run, wait } => apply(&wanted, dry_run, wait, json).await,
     }
 }
 
-async fn dry_run(
-    connection: &Connection,
-    request: rpc::ChangeLayoutRequest,
+async fn apply(
+    wanted: &ReplicaOptions,
+    dry_run: bool,
+    wait: WaitArgs,
     json: bool,
 ) -> CommandResult {
-    let request = rpc::ChangeLayoutRequest { dry_run: true, ..request };
-    let planned = connection.open()?.change_layout(request).await?;
-    if json {
-        output::result(true, &StorageLayout::from(&planned));
+    let operator = wanted.connection.open()?;
+    let request = api::ApplyLayoutRequest {
+        copies: wanted.replicas.unwrap_or(0),
+        min_durable: wanted.min_durable.unwrap_or(0),
+    };
+    if dry_run {
+        show_plan(&operator.call(api::layout_calls::plan(), &request).await?, json);
         return Ok(ExitCode::SUCCESS);
     }
 
-    nodes(&planned);
-    match planned.moving_pgs {
+    let now = operator.call(api::layout_calls::apply(), &request).await?;
+    follow(&operator, now, wait, None, json).await
+}
+
+fn show_plan(planned: &api::StorageLayout, json: bool) {
+    if json {
+        return output::result(true, planned);
+    }
+
+    nodes(planned);
+    match planned.moving_groups {
         0 => println!("\nnothing would move"),
         _ => println!(
             "\nabout {} would move; to begin, repeat the command without --dry-run",
             bytes(planned.left_bytes)
         ),
     }
-    warn(&planned);
-    Ok(ExitCode::SUCCESS)
+    warn(planned);
 }
 
-fn warn(layout: &rpc::LayoutReply) {
+fn warn(layout: &api::StorageLayout) {
     layout.warnings.iter().for_each(output::note);
-}
-
-fn request(wanted: &ReplicaOptions) -> rpc::ChangeLayoutRequest {
-    rpc::ChangeLayoutRequest {
-        action: LayoutAction::Apply.into(),
-        copies: wanted.replicas.unwrap_or(0).into(),
-        min_durable: wanted.min_durable.unwrap_or(0).into(),
-        ..rpc::ChangeLayoutRequest::default()
-    }
 }
 
 pub(crate) async fn list(connection: &Connection, json: bool) -> CommandResult {
@@ -178,37 +181,41 @@ pub(crate) async fn show_node(name: &str, connection: &Connection, json: bool) -
     let layout = connection.open()?.show_layout().await?;
     let node = show::host("storage", name, layout.nodes.iter().collect(), |node| &node.name)?;
     let fields = HEADERS.into_iter().zip(row(node)).chain([("next", node.next.clone())]);
-    show::print(json, ("node", LayoutNode::from(node)), fields);
+    show::print(json, ("node", node), fields);
     Ok(ExitCode::SUCCESS)
 }
 
 pub(crate) async fn drain(args: Drain, json: bool) -> CommandResult {
-    let action = if args.cancel { LayoutAction::Keep } else { LayoutAction::Drain };
-    let request = of(action, args.node);
+    let operator = args.connection.open()?;
+    let request = api::DrainRequest { cancel: args.cancel, dry_run: args.dry_run };
+    let now = operator.call(api::layout_calls::drain().of(&args.node), &request).await?;
     if args.dry_run {
-        return dry_run(&args.connection, request, json).await;
+        show_plan(&now, json);
+        return Ok(ExitCode::SUCCESS);
     }
-    change(&args.connection, request, args.wait, json).await
+
+    follow(&operator, now, args.wait, (!args.cancel).then_some(args.node.as_str()), json).await
 }
 
 pub(crate) async fn remove(args: Remove, json: bool) -> CommandResult {
-    let request = rpc::ChangeLayoutRequest {
-        force: args.force,
-        lose_data: args.lose_data,
-        ..of(LayoutAction::Remove, args.node)
-    };
-    change(&args.connection, request, WaitArgs::default(), json).await
+    let operator = args.connection.open()?;
+    let request = api::RemoveNodeRequest { force: args.force, lose_data: args.lose_data };
+    let now = operator.call(api::layout_calls::remove().of(&args.node), &request).await?;
+
+    follow(&operator, now, WaitArgs::default(), None, json).await
 }
 
 pub(crate) async fn replace(args: Replace, json: bool) -> CommandResult {
-    let request =
-        rpc::ChangeLayoutRequest { other: args.new, ..of(LayoutAction::Replace, args.old) };
-    change(&args.connection, request, args.wait, json).await
+    let operator = args.connection.open()?;
+    let request = api::ReplaceNodeRequest { new: args.new };
+    let now = operator.call(api::layout_calls::replace().of(&args.old), &request).await?;
+
+    follow(&operator, now, args.wait, Some(&args.old), json).await
 }
 
 pub(crate) async fn accept_empty(node: &str, connection: &Connection, json: bool) -> CommandResult {
-    let request = rpc::AcceptEmptyNodeRequest { node: node.to_owned() };
-    let now = connection.open()?.accept_empty_node(request).await?;
+    let accept = api::layout_calls::accept_empty().of(node);
+    let now = connection.open()?.call(accept, &api::Empty {}).await?;
     if json {
         show(&now, json);
     } else {
@@ -221,62 +228,59 @@ pub(crate) async fn accept_empty(node: &str, connection: &Connection, json: bool
 }
 
 pub(crate) async fn set_capacity(args: SetCapacity, json: bool) -> CommandResult {
-    let capacity_bytes = args.size;
-    let request =
-        rpc::ChangeLayoutRequest { capacity_bytes, ..of(LayoutAction::SetCapacity, args.node) };
-    stage(&args.connection, request, json).await
+    let operator = args.connection.open()?;
+    let request = api::NodeCapacityRequest { capacity_bytes: args.size };
+    let now = operator.call(api::layout_calls::set_capacity().of(&args.node), &request).await?;
+
+    show_staged(&now, json);
+    Ok(ExitCode::SUCCESS)
 }
 
 pub(crate) async fn set_zone(args: SetZone, json: bool) -> CommandResult {
-    let request =
-        rpc::ChangeLayoutRequest { zone: args.zone, ..of(LayoutAction::SetZone, args.node) };
-    stage(&args.connection, request, json).await
+    let operator = args.connection.open()?;
+    let request = api::NodeZoneRequest { zone: args.zone };
+    let now = operator.call(api::layout_calls::set_zone().of(&args.node), &request).await?;
+
+    show_staged(&now, json);
+    Ok(ExitCode::SUCCESS)
 }
 
-pub(super) fn of(action: LayoutAction, node: String) -> rpc::ChangeLayoutRequest {
-    rpc::ChangeLayoutRequest { action: action.into(), node, ..rpc::ChangeLayoutRequest::default() }
-}
-
-/// Records a change that takes effect with the next `apply`.
-async fn stage(
-    connection: &Connection,
-    request: rpc::ChangeLayoutRequest,
-    json: bool,
-) -> CommandResult {
-    show(&connection.open()?.change_layout(request).await?, json);
+/// Shows a change that takes effect with the next `apply`.
+fn show_staged(now: &api::StorageLayout, json: bool) {
+    show(now, json);
     if !json {
         println!(
             "\nit counts from the next change on: see `outrider storage layout apply --dry-run`"
         );
     }
-    Ok(ExitCode::SUCCESS)
 }
 
-async fn change(
-    connection: &Connection,
-    request: rpc::ChangeLayoutRequest,
+/// Shows the layout after a change, and waits for its moves if asked to. `drained` is the node that
+/// the change empties.
+async fn follow(
+    operator: &Operator,
+    mut now: api::StorageLayout,
     wait: WaitArgs,
+    drained: Option<&str>,
     json: bool,
 ) -> CommandResult {
-    let operator = connection.open()?;
-    let drains = matches!(request.action(), LayoutAction::Drain | LayoutAction::Replace);
-    let node = request.node.clone();
-    let mut now = operator.change_layout(request).await?;
     if !json {
         warn(&now);
     }
-    let work = data_move(&operator);
-    if wait.wait && drains {
-        now = wait.until(&work, wait_for_copies(&operator, now, json)).await?;
-        if now.nodes.iter().any(|place| place.name == node && place.pgs > 0) {
+
+    let work = data_move(operator);
+    if let Some(node) = drained.filter(|_| wait.wait) {
+        now = wait.until(&work, wait_for_copies(operator, now, json)).await?;
+        if now.nodes.iter().any(|place| place.name == node && place.groups > 0) {
             return Err(CommandError::new(format!(
                 "storage node {node} still holds replicas: its drain was cancelled"
             ))
             .hint("`outrider audit` shows by whom."));
         }
     } else if wait.wait {
-        now = wait.until(&work, wait_until(&operator, now, json, has_moved)).await?;
+        now = wait.until(&work, wait_until(operator, now, json, has_moved)).await?;
     }
+
     show(&now, json);
     Ok(ExitCode::SUCCESS)
 }
@@ -285,24 +289,24 @@ fn data_move(operator: &Operator) -> AwaitedWork<'_> {
     AwaitedWork::new(operator, "the move of the data", "outrider storage list")
 }
 
-fn has_moved(now: &rpc::LayoutReply) -> bool {
-    !now.unplanned && now.moving_pgs == 0
+fn has_moved(now: &api::StorageLayout) -> bool {
+    !now.unplanned && now.moving_groups == 0
 }
 
 /// Waits until all data has moved, and the replicas confirm that they hold what recovery points need.
 pub(super) async fn wait_for_copies(
     operator: &Operator,
-    now: rpc::LayoutReply,
+    now: api::StorageLayout,
     json: bool,
-) -> Result<rpc::LayoutReply, CommandError> {
-    let confirmed = |now: &rpc::LayoutReply| has_moved(now) && now.unconfirmed_pgs == 0;
+) -> Result<api::StorageLayout, CommandError> {
+    let confirmed = |now: &api::StorageLayout| has_moved(now) && now.unconfirmed_groups == 0;
     let now = wait_until(operator, now, json, confirmed).await?;
-    if now.lost_pgs == 0 {
+    if now.lost_groups == 0 {
         return Ok(now);
     }
     Err(CommandError::new(format!(
         "the data has moved, but recovery points need records of {} placement groups that none of the remaining storage nodes has",
-        now.lost_pgs
+        now.lost_groups
     ))
     .hint("`outrider point list` shows the damaged points. Keep the data folders of drained storage nodes: `outrider storage drain NODE --cancel` copies back what one of them still has."))
 }
@@ -310,10 +314,10 @@ pub(super) async fn wait_for_copies(
 /// Waits for a state of the layout. Prints the reasons for waiting whenever they change.
 pub(super) async fn wait_until(
     operator: &Operator,
-    mut now: rpc::LayoutReply,
+    mut now: api::StorageLayout,
     json: bool,
-    is_reached: impl Fn(&rpc::LayoutReply) -> bool,
-) -> Result<rpc::LayoutReply, CommandError> {
+    is_reached: impl Fn(&api::StorageLayout) -> bool,
+) -> Result<api::StorageLayout, CommandError> {
     let work = data_move(operator);
     let mut said = Vec::new();
     while !is_reached(&now) {
@@ -327,13 +331,13 @@ pub(super) async fn wait_until(
     Ok(now)
 }
 
-pub(super) fn show(now: &rpc::LayoutReply, json: bool) {
+pub(super) fn show(now: &api::StorageLayout, json: bool) {
     if json {
-        output::result(true, &StorageLayout::from(now));
+        output::result(true, now);
         return;
     }
     nodes(now);
-    if now.moving_pgs > 0 {
+    if now.moving_groups > 0 {
         println!(
             "\ndata is moving, about {} left; `outrider storage layout show` has the details",
             bytes(now.left_bytes)
@@ -346,26 +350,31 @@ pub(super) fn show(now: &rpc::LayoutReply, json: bool) {
     }
 }
 
-fn nodes(now: &rpc::LayoutReply) {
+fn nodes(now: &api::StorageLayout) {
     let rows = now.nodes.iter().map(row);
     println!("{}", output::right(output::table(HEADERS, rows.collect()), &[4, 5, 6, 7, 8]));
     println!("\n{}", replicas(now));
 }
 
-fn replicas(now: &rpc::LayoutReply) -> String {
+fn replicas(now: &api::StorageLayout) -> String {
     format!("replicas: {} of all data; a backup needs {} to complete", now.copies, now.min_durable)
 }
 
-fn groups(now: &rpc::LayoutReply) {
+fn groups(now: &api::StorageLayout) {
     println!(
         "{}\n{} of {} placement groups are moving, about {} left\n",
         replicas(now),
-        now.moving_pgs,
-        now.pgs.len(),
+        now.moving_groups,
+        now.groups.len(),
         bytes(now.left_bytes)
     );
-    let rows = now.pgs.iter().map(|pg| {
-        [pg.pg.to_string(), pg.nodes.join(" "), pg.phase.clone(), output::or_dash(&pg.to.join(" "))]
+    let rows = now.groups.iter().map(|pg| {
+        [
+            pg.group.to_string(),
+            pg.nodes.join(" "),
+            pg.phase.clone(),
+            output::or_dash(&pg.to.join(" ")),
+        ]
     });
     println!("{}", output::table(["group", "on", "phase", "to"], rows.collect()));
     now.waits.iter().for_each(|why| println!("waits: {why}"));
@@ -376,10 +385,10 @@ const HEADERS: [&str; 10] = [
     "version",
 ];
 
-fn row(n: &rpc::StoragePlace) -> [String; 10] {
-    let groups = match n.pgs == n.pgs_to_be {
-        true => n.pgs.to_string(),
-        false => format!("{} -> {}", n.pgs, n.pgs_to_be),
+fn row(n: &api::LayoutNode) -> [String; 10] {
+    let groups = match n.groups == n.groups_to_be {
+        true => n.groups.to_string(),
+        false => format!("{} -> {}", n.groups, n.groups_to_be),
     };
     [
         n.name.clone(),

@@ -3,8 +3,9 @@
 use std::process::ExitCode;
 
 use futures::future::join_all;
+use outrider_api as api;
 use outrider_process::net::network::Network;
-use outrider_proto::ids::FabricId;
+use outrider_proto::ids::{FabricId, NodeIncarnation};
 use outrider_proto::layout::StorageNode;
 use outrider_storage_client::ClientRole;
 use outrider_storage_client::quic::probe::{Prober, describe};
@@ -34,10 +35,7 @@ pub(super) async fn run(connection: &Connection, json: bool) -> CommandResult {
     let fabric: FabricId = status.fabric.parse().map_err(|_| {
         CommandError::new("the coordinators name no fabric").because(status.fabric.clone())
     })?;
-    let nodes = status.storage.iter().filter_map(|s| s.node.as_ref());
-    let nodes: Vec<StorageNode> = nodes
-        .map(|node| StorageNode::try_from(node).map_err(|e| CommandError::new(e.to_string())))
-        .collect::<Result<_, _>>()?;
+    let nodes: Vec<StorageNode> = status.storage.into_iter().map(endpoint).collect();
     let network = Network::default();
     let prober = Prober::new(operator.identity(), fabric, ClientRole::Operator, network)
         .map_err(|e| CommandError::new(e.to_string()))?;
@@ -80,4 +78,17 @@ pub(super) async fn run(connection: &Connection, json: bool) -> CommandResult {
         println!("{}", output::right(output::table(headers, rows.collect()), &[2, 3]));
     }
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// A probe uses only the name and the addresses of a node.
+fn endpoint(status: api::StorageNodeStatus) -> StorageNode {
+    StorageNode {
+        name: status.name,
+        addresses: status.addresses,
+        zone: status.zone,
+        capacity_bytes: 0,
+        receipt_key: Vec::new(),
+        incarnation: NodeIncarnation(status.incarnation),
+        online: status.online,
+    }
 }

@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use outrider_proto::rpc::{LayoutAction, LayoutReply, StoragePlace};
+use outrider_api as api;
 use outrider_terminal::{CommandError, CommandResult};
 
-use super::layout::{of, show, wait_for_copies, wait_until};
+use super::layout::{show, wait_for_copies, wait_until};
 use crate::connect::Connection;
 
 #[derive(Debug, clap::Subcommand)]
@@ -34,12 +34,12 @@ pub(crate) struct Set {
 }
 
 impl Set {
-    fn ordinal(&self, node: &StoragePlace) -> Option<u32> {
+    fn ordinal(&self, node: &api::LayoutNode) -> Option<u32> {
         node.name.strip_prefix(&self.name)?.strip_prefix('-')?.parse().ok()
     }
 
     /// Refuses a misspelled name, for which `in` would report success without draining anything.
-    fn check_name(&self, now: &LayoutReply) -> Result<(), CommandError> {
+    fn check_name(&self, now: &api::StorageLayout) -> Result<(), CommandError> {
         if now.nodes.iter().any(|node| self.ordinal(node).is_some()) {
             return Ok(());
         }
@@ -57,13 +57,13 @@ pub(super) async fn run(command: Scale, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn shrink(set: &Set, json: bool) -> Result<LayoutReply, CommandError> {
+async fn shrink(set: &Set, json: bool) -> Result<api::StorageLayout, CommandError> {
     let operator = set.connection.open()?;
     let now = operator.show_layout().await?;
     set.check_name(&now)?;
-    let leaves = |node: &&StoragePlace| set.ordinal(node).is_some_and(|n| n >= set.to);
+    let leaves = |node: &&api::LayoutNode| set.ordinal(node).is_some_and(|n| n >= set.to);
     let (leaving, staying): (Vec<_>, Vec<_>) =
-        now.nodes.iter().filter(|node| node.in_layout).partition(leaves);
+        now.nodes.iter().filter(|node| node.is_needed()).partition(leaves);
     if !leaving.is_empty() && staying.len() < now.copies as usize {
         return Err(CommandError::refused(format!(
             "{} storage nodes would remain for {} replicas; nothing was drained",
@@ -73,22 +73,23 @@ async fn shrink(set: &Set, json: bool) -> Result<LayoutReply, CommandError> {
         .hint("Keep more nodes, or first run `outrider storage layout apply --replicas N`."));
     }
     let drains = !leaving.is_empty();
+    let drain = api::DrainRequest::default();
     for node in leaving {
-        operator.change_layout(of(LayoutAction::Drain, node.name.clone())).await?;
+        operator.call(api::layout_calls::drain().of(&node.name), &drain).await?;
     }
     let now = wait_until(&operator, now, json, |now| {
-        now.nodes.iter().filter(leaves).all(|node| !node.in_layout)
+        now.nodes.iter().filter(leaves).all(api::LayoutNode::is_released)
     })
     .await?;
     if drains { wait_for_copies(&operator, now, json).await } else { Ok(now) }
 }
 
-async fn grow(set: &Set, from: u32, json: bool) -> Result<LayoutReply, CommandError> {
+async fn grow(set: &Set, from: u32, json: bool) -> Result<api::StorageLayout, CommandError> {
     let operator = set.connection.open()?;
     let now = operator.show_layout().await?;
     set.check_name(&now)?;
     let added = from..set.to;
-    let has_joined = |node: &&StoragePlace| {
+    let has_joined = |node: &&api::LayoutNode| {
         node.state != "offline" && set.ordinal(node).is_some_and(|n| added.contains(&n))
     };
     if !json {
@@ -98,8 +99,9 @@ async fn grow(set: &Set, from: u32, json: bool) -> Result<LayoutReply, CommandEr
         now.nodes.iter().filter(has_joined).count() >= added.len()
     })
     .await?;
+    let keep = api::DrainRequest { cancel: true, dry_run: false };
     for node in now.nodes.iter().filter(has_joined) {
-        operator.change_layout(of(LayoutAction::Keep, node.name.clone())).await?;
+        operator.call(api::layout_calls::drain().of(&node.name), &keep).await?;
     }
     Ok(operator.show_layout().await?)
 }

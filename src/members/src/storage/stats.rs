@@ -1,19 +1,14 @@
 //! `outrider storage stats`: shows how space is used, when it will be used up, and what new VMs will
 //! need, as far as this is known without reading all data.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use outrider_api::text;
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
 use crate::connect::Connection;
-
-/// Label for the points of VMs that are not in a group.
-const NO_GROUP: &str = "-";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -22,22 +17,6 @@ pub(crate) struct Args {
     new_vms: Vec<String>,
     #[command(flatten)]
     connection: Connection,
-}
-
-/// Space used by one group.
-#[derive(Debug, Default)]
-struct GroupUsage {
-    vms: u64,
-    points: u64,
-    damaged: u64,
-    /// Sum of the disk sizes of all points: the space that plain copies would need.
-    logical: u64,
-    /// Bytes that the group's points added to storage.
-    unique: u64,
-    /// Bytes that its backups add on a usual day, replicas included.
-    added_per_day: u64,
-    /// Bytes that would be free without its points, replicas included. `None` if not counted yet.
-    own: Option<u64>,
 }
 
 /// VMs whose backups are still to come.
@@ -53,7 +32,7 @@ struct Forecast {
 
 #[derive(Serialize)]
 struct StatsOutput {
-    groups: Vec<GroupSpace>,
+    groups: Vec<api::GroupUsage>,
     stored_bytes: u64,
     free_bytes: u64,
     reclaimable_bytes: u64,
@@ -72,18 +51,6 @@ struct NodeSpace {
 }
 
 #[derive(Serialize)]
-struct GroupSpace {
-    group: String,
-    vms: u64,
-    points: u64,
-    damaged_points: u64,
-    logical_bytes: u64,
-    unique_bytes: u64,
-    added_bytes_per_day: u64,
-    own_bytes: Option<u64>,
-}
-
-#[derive(Serialize)]
 struct NewVmSpace {
     vms: usize,
     disk_bytes: u64,
@@ -92,11 +59,11 @@ struct NewVmSpace {
 
 pub(crate) async fn run(args: &Args, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
-    let (status, vms) = (operator.status().await?, operator.vms("").await?);
-    let points = operator.points("").await?;
-    let request = rpc::CollectionRequest { run: false, confirm: false, groups: true };
-    let collection = operator.collection(request).await?;
-    let groups = groups(&vms, &points, &collection.groups);
+    let status = operator.status().await?;
+    let vms = operator.vms("").await?;
+    let groups = operator.call(api::storage_calls::usage(), &()).await?.groups;
+    let collection = operator.call(api::storage_calls::gc_status(), &()).await?;
+
     let stored: u64 = status.storage.iter().map(|node| node.stored_bytes).sum();
     let free: u64 = status.storage.iter().map(|node| node.free_bytes).sum();
     let reclaimable: u64 = collection.nodes.iter().map(|node| node.reclaimable_bytes).sum();
@@ -105,21 +72,11 @@ pub(crate) async fn run(args: &Args, json: bool) -> CommandResult {
     let forecast = forecast(&vms, &new, stored.saturating_sub(reclaimable), copies);
     if json {
         let nodes = status.storage.iter().map(|node| NodeSpace {
-            node: name(node).to_string(),
+            node: node.name.clone(),
             stored_bytes: node.stored_bytes,
             free_bytes: node.free_bytes,
             growth_bytes_per_day: node.growth_bytes_per_day,
             full_in_days: node.full_in_days,
-        });
-        let groups = groups.iter().map(|(name, used)| GroupSpace {
-            group: if name == NO_GROUP { String::new() } else { name.clone() },
-            vms: used.vms,
-            points: used.points,
-            damaged_points: used.damaged,
-            logical_bytes: used.logical,
-            unique_bytes: used.unique,
-            added_bytes_per_day: used.added_per_day,
-            own_bytes: used.own,
         });
         let new_vms = NewVmSpace {
             vms: forecast.vms,
@@ -127,7 +84,7 @@ pub(crate) async fn run(args: &Args, json: bool) -> CommandResult {
             needed_bytes: forecast.needed,
         };
         let stats = StatsOutput {
-            groups: groups.collect(),
+            groups,
             stored_bytes: stored,
             free_bytes: free,
             reclaimable_bytes: reclaimable,
@@ -138,16 +95,16 @@ pub(crate) async fn run(args: &Args, json: bool) -> CommandResult {
         output::result(true, &stats);
         return Ok(ExitCode::SUCCESS);
     }
-    let rows = groups.into_iter().map(|(name, used)| {
+    let rows = groups.into_iter().map(|used| {
         [
-            name,
+            output::or_dash(&used.group),
             used.vms.to_string(),
             used.points.to_string(),
-            bytes(used.logical),
-            bytes(used.unique),
-            bytes(used.added_per_day),
-            used.own.map_or_else(|| "-".to_owned(), bytes),
-            used.damaged.to_string(),
+            bytes(used.logical_bytes),
+            bytes(used.unique_bytes),
+            bytes(used.added_bytes_per_day),
+            used.own_bytes.map_or_else(|| "-".to_owned(), bytes),
+            used.damaged_points.to_string(),
         ]
     });
     let headers = ["group", "vms", "points", "logical", "unique", "a day", "frees", "damaged"];
@@ -165,44 +122,9 @@ pub(crate) async fn run(args: &Args, json: bool) -> CommandResult {
     Ok(ExitCode::SUCCESS)
 }
 
-fn name(node: &rpc::StorageNodeStatus) -> &str {
-    node.node.as_ref().map_or("", |node| &node.name)
-}
-
-fn groups(
-    vms: &[rpc::Vm],
-    points: &[rpc::Point],
-    space: &[rpc::GroupSpace],
-) -> BTreeMap<String, GroupUsage> {
-    let mut groups: BTreeMap<String, GroupUsage> = BTreeMap::new();
-    let group_of = |key: &Option<rpc::VmKey>| {
-        let vm = vms.iter().find(|vm| vm.key == *key);
-        vm.map(|vm| output::or_dash(&vm.group_name)).unwrap_or_else(|| NO_GROUP.to_owned())
-    };
-    for vm in vms {
-        groups.entry(output::or_dash(&vm.group_name)).or_default().vms += 1;
-    }
-    // Caches the group of each VM: thousands of points belong to few VMs.
-    let mut known: BTreeMap<String, String> = BTreeMap::new();
-    for point in points {
-        let vm = text::vm_key(point.vm.as_ref());
-        let group = known.entry(vm).or_insert_with(|| group_of(&point.vm)).clone();
-        let used = groups.entry(group).or_default();
-        used.points += 1;
-        used.damaged += u64::from(point.missing_places > 0);
-        used.logical += point.disks.iter().map(|disk| disk.size_bytes).sum::<u64>();
-        used.unique += point.stats.map_or(0, |stats| stats.sent_bytes);
-    }
-    for group in space {
-        let used = groups.entry(output::or_dash(&group.group_name)).or_default();
-        (used.added_per_day, used.own) = (group.added_bytes_per_day, group.own_bytes);
-    }
-    groups
-}
-
 /// When the first storage node will be full.
-fn full(nodes: &[rpc::StorageNodeStatus]) -> String {
-    let fills = nodes.iter().filter_map(|node| Some((node.full_in_days?, name(node))));
+fn full(nodes: &[api::StorageNodeStatus]) -> String {
+    let fills = nodes.iter().filter_map(|node| Some((node.full_in_days?, &node.name)));
     match fills.min() {
         Some((days, name)) => {
             format!("as in the last week: {name} will be full in {days} days")
@@ -215,9 +137,9 @@ fn full(nodes: &[rpc::StorageNodeStatus]) -> String {
 }
 
 /// The VMs with these names, or those that have no recovery point.
-fn new_vms<'a>(vms: &'a [rpc::Vm], names: &[String]) -> Result<Vec<&'a rpc::Vm>, CommandError> {
+fn new_vms<'a>(vms: &'a [api::Vm], names: &[String]) -> Result<Vec<&'a api::Vm>, CommandError> {
     if names.is_empty() {
-        let waits = |vm: &&rpc::Vm| vm.points == 0 && !vm.duplicate && !vm.host.is_empty();
+        let waits = |vm: &&api::Vm| vm.points == 0 && !vm.duplicate && !vm.host.is_empty();
         return Ok(vms.iter().filter(waits).collect());
     }
     let mut found = Vec::new();
@@ -235,8 +157,8 @@ fn new_vms<'a>(vms: &'a [rpc::Vm], names: &[String]) -> Result<Vec<&'a rpc::Vm>,
 
 /// Judges by the VMs that have recovery points: new ones will need as much for each byte of their
 /// disks. Without any, it assumes that half of the disks is left after compression.
-fn forecast(vms: &[rpc::Vm], new: &[&rpc::Vm], stored: u64, copies: u32) -> Forecast {
-    let size = |vm: &rpc::Vm| vm.disks.iter().map(|disk| disk.size_bytes).sum::<u64>();
+fn forecast(vms: &[api::Vm], new: &[&api::Vm], stored: u64, copies: u32) -> Forecast {
+    let size = |vm: &api::Vm| vm.disks.iter().map(|disk| disk.size_bytes).sum::<u64>();
     let known: u64 = vms.iter().filter(|vm| vm.points > 0).map(size).sum();
     let disk_bytes: u64 = new.iter().map(|vm| size(vm)).sum();
     let guessed = known == 0;
@@ -257,10 +179,10 @@ fn describe(forecast: &Forecast) -> String {
 mod tests {
     use super::*;
 
-    fn vm(name: &str, gib: u64, points: u64) -> rpc::Vm {
-        let disk = rpc::DiskIdentity { size_bytes: gib << 30, ..rpc::DiskIdentity::default() };
+    fn vm(name: &str, gib: u64, points: u64) -> api::Vm {
+        let disk = api::Disk { size_bytes: gib << 30, ..api::Disk::default() };
         let (name, host) = (name.to_owned(), "hv1".to_owned());
-        rpc::Vm { name, host, points, disks: vec![disk], ..rpc::Vm::default() }
+        api::Vm { name, host, points, disks: vec![disk], ..api::Vm::default() }
     }
 
     #[test]
@@ -276,11 +198,11 @@ mod tests {
 
     #[test]
     fn the_first_node_that_is_full_counts() {
-        let node = |name: &str, growth_bytes_per_day, full_in_days| rpc::StorageNodeStatus {
-            node: Some(rpc::StorageNode { name: name.to_owned(), ..rpc::StorageNode::default() }),
+        let node = |name: &str, growth_bytes_per_day, full_in_days| api::StorageNodeStatus {
+            name: name.to_owned(),
             growth_bytes_per_day,
             full_in_days,
-            ..rpc::StorageNodeStatus::default()
+            ..api::StorageNodeStatus::default()
         };
         let nodes = [node("s1", Some(5), Some(40)), node("s2", Some(9), Some(30))];
         assert_eq!(full(&nodes), "as in the last week: s2 will be full in 30 days");

@@ -1,7 +1,6 @@
 //! Estimates how long the free space of the storage nodes lasts.
 
-use outrider_api::storage::StorageCapacity;
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_proto::time::DAY_MS;
 use outrider_state::State;
 
@@ -12,13 +11,16 @@ const GROWTH_DAYS: u64 = 7;
 /// How long that estimate is reused. It reads all recovery points, and changes slowly.
 const GROWTH_MAX_AGE_MS: u64 = 10 * 60_000;
 
-pub(crate) fn capacity(console: &Console, nodes: &[rpc::StorageNodeStatus]) -> StorageCapacity {
+pub(crate) fn capacity(
+    console: &Console,
+    nodes: &[api::StorageNodeStatus],
+) -> api::StorageCapacity {
     let growth = recent_growth(console);
     let reporting = nodes.iter().filter(|node| node.free_bytes > 0).count() as u64;
     let of_each = growth.map(|growth| growth / reporting.max(1));
     // Chunks are spread over all nodes, so the first one that is full is the limit.
     let days = nodes.iter().filter_map(|node| days_until_full(node, of_each)).min();
-    StorageCapacity {
+    api::StorageCapacity {
         stored_bytes: nodes.iter().map(|node| node.stored_bytes).sum(),
         free_bytes: nodes.iter().map(|node| node.free_bytes).sum(),
         usable_bytes: console.read(|state| usable_bytes(state, nodes)),
@@ -31,7 +33,7 @@ pub(crate) fn capacity(console: &Console, nodes: &[rpc::StorageNodeStatus]) -> S
 
 /// In how many days a storage node is full. `None`: it does not grow, or that is not known. A node
 /// that has run for a day knows best; for others, `growth` is what recovery points add to each.
-pub(super) fn days_until_full(node: &rpc::StorageNodeStatus, growth: Option<u64>) -> Option<u64> {
+pub(super) fn days_until_full(node: &api::StorageNodeStatus, growth: Option<u64>) -> Option<u64> {
     if node.growth_bytes_per_day.is_some() {
         return node.full_in_days.map(u64::from);
     }
@@ -41,13 +43,12 @@ pub(super) fn days_until_full(node: &rpc::StorageNodeStatus, growth: Option<u64>
 
 /// How much more backup data fits, counting each byte once. Every node takes the share of its
 /// placement groups, so the first one that is full is the limit. `None` while no node reports.
-fn usable_bytes(state: &State, nodes: &[rpc::StorageNodeStatus]) -> Option<u64> {
+fn usable_bytes(state: &State, nodes: &[api::StorageNodeStatus]) -> Option<u64> {
     let layout = &state.storage.layout;
-    let limits = nodes.iter().filter_map(|status| {
-        let node = status.node.as_ref().filter(|node| node.online)?;
+    let limits = nodes.iter().filter(|node| node.online).filter_map(|node| {
         let place = layout.nodes.iter().position(|name| *name == node.name)?;
         let held = layout.pgs.iter().flatten().filter(|other| usize::from(**other) == place);
-        status.free_bytes.saturating_mul(layout.pgs.len() as u64).checked_div(held.count() as u64)
+        node.free_bytes.saturating_mul(layout.pgs.len() as u64).checked_div(held.count() as u64)
     });
     limits.min()
 }
@@ -81,10 +82,13 @@ mod tests {
     #[test]
     fn usable_space_counts_each_byte_once_and_ends_with_the_fullest_node() {
         let mut state = World::new().state;
-        let nodes = [("s1", 60), ("s2", 40), ("s3", 60)].map(|(name, free_bytes)| {
-            let node = rpc::StorageNode { name: name.into(), online: true, ..Default::default() };
-            rpc::StorageNodeStatus { node: Some(node), free_bytes, ..Default::default() }
-        });
+        let nodes =
+            [("s1", 60), ("s2", 40), ("s3", 60)].map(|(name, free_bytes)| api::StorageNodeStatus {
+                name: name.into(),
+                online: true,
+                free_bytes,
+                ..Default::default()
+            });
         assert_eq!(usable_bytes(&state, &nodes), Some(40));
         state.storage.layout.pgs = vec![vec![0, 1], vec![1, 2], vec![2, 0]];
         assert_eq!(usable_bytes(&state, &nodes), Some(60));

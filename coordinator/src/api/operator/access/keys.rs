@@ -3,9 +3,9 @@
 //! No call carries a key. An administrator of each coordinator's machine has to put it into the key
 //! file, so a stolen operator's identity cannot move the fabric to a key that only the thief has.
 
+use outrider_api as api;
 use outrider_control::admission::is_contested;
 use outrider_proto::error_code::{KEY_NOT_INSTALLED, ROTATION_REFUSED};
-use outrider_proto::rpc;
 use outrider_proto::status::status;
 use outrider_state::{Change, State};
 use tonic::Status;
@@ -14,12 +14,12 @@ use crate::api::operator::{OperatorService, no_keys};
 
 impl OperatorService {
     /// Asks all members, so that the answer shows their key files as they are now.
-    async fn key_status(&self) -> Result<rpc::KeyStatus, Status> {
+    pub async fn key_status(&self) -> Result<api::KeyStatus, Status> {
         self.leader.member().poll_all().await;
         let rotations = self.read(|state| Some(state.keys.as_ref()?.rotations.clone()));
         let first =
-            rpc::FabricKey { id: self.leader.kek().first_id(), ..rpc::FabricKey::default() };
-        let later = rotations.ok_or_else(no_keys)?.into_iter().map(|rotation| rpc::FabricKey {
+            api::FabricKey { id: self.leader.kek().first_id(), ..api::FabricKey::default() };
+        let later = rotations.ok_or_else(no_keys)?.into_iter().map(|rotation| api::FabricKey {
             id: rotation.key_id,
             activated_unix_ms: rotation.at_ms,
             activated_by: rotation.by,
@@ -28,25 +28,21 @@ impl OperatorService {
         let coordinators = members.map(|view| {
             let facts = view.facts.unwrap_or_default();
             let (id, reachable) = (view.id, view.reachable);
-            rpc::CoordinatorKeys { id, name: facts.name, reachable, keys: facts.key_ids }
+            api::CoordinatorKeys { id, name: facts.name, reachable, keys: facts.key_ids }
         });
-        Ok(rpc::KeyStatus {
+        Ok(api::KeyStatus {
             keys: std::iter::once(first).chain(later).collect(),
             coordinators: coordinators.collect(),
             not_durable: String::new(),
         })
     }
 
-    pub async fn show_keys(&self, _: rpc::ShowKeysRequest) -> Result<rpc::KeyStatus, Status> {
-        self.key_status().await
-    }
-
     pub async fn rotate_key(
         &self,
-        request: rpc::RotateKeyRequest,
-    ) -> Result<rpc::KeyStatus, Status> {
+        request: api::RotateKeyRequest,
+    ) -> Result<api::KeyStatus, Status> {
         let by = self.caller.name.clone();
-        let rpc::RotateKeyRequest { kit_keys, dry_run } = request;
+        let api::RotateKeyRequest { kit_keys, dry_run } = request;
         let before = self.key_status().await?;
         let new = key_to_activate(&before, &kit_keys)?;
         // Such a state may have missed a rotation, whose key the kit would then lack unnoticed.
@@ -68,14 +64,14 @@ impl OperatorService {
                 .await?;
             tracing::info!(operator = by, key_id, "the key-encryption key was rotated");
         }
-        let not_durable = self.made_durable(rpc::RetentionEffect::default()).await.not_durable;
-        Ok(rpc::KeyStatus { not_durable, ..self.key_status().await? })
+        let not_durable = self.leader.await_durability().await;
+        Ok(api::KeyStatus { not_durable, ..self.key_status().await? })
     }
 }
 
 /// The newest key of a kit, if it is safe to activate. `None`: it is active already.
 fn key_to_activate<'k>(
-    fabric: &rpc::KeyStatus,
+    fabric: &api::KeyStatus,
     kit: &'k [String],
 ) -> Result<Option<&'k String>, Status> {
     if kit.first() != fabric.keys.first().map(|key| &key.id) {
@@ -119,15 +115,15 @@ mod tests {
     fn a_key_is_activated_only_if_its_kit_is_complete_and_every_coordinator_has_it() {
         let ids = |text: &str| text.chars().map(String::from).collect::<Vec<_>>();
         let judge = |used: &str, files: [&str; 3], kit: &str| {
-            let keys = ids(used).into_iter().map(|id| rpc::FabricKey { id, ..Default::default() });
-            let coordinators = (1..).zip(files).map(|(id, file)| rpc::CoordinatorKeys {
+            let keys = ids(used).into_iter().map(|id| api::FabricKey { id, ..Default::default() });
+            let coordinators = (1..).zip(files).map(|(id, file)| api::CoordinatorKeys {
                 id,
                 reachable: file != "down",
                 keys: ids(file),
                 ..Default::default()
             });
             let (keys, coordinators) = (keys.collect(), coordinators.collect());
-            let fabric = rpc::KeyStatus { keys, coordinators, ..Default::default() };
+            let fabric = api::KeyStatus { keys, coordinators, ..Default::default() };
             match key_to_activate(&fabric, &ids(kit)) {
                 Ok(key) => format!("{key:?}"),
                 Err(refusal) => refusal.message().to_owned(),
