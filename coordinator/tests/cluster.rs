@@ -13,6 +13,8 @@ mod fake;
 mod keys;
 #[path = "cluster/long_job.rs"]
 mod long_job;
+#[path = "cluster/member_client.rs"]
+mod member_client;
 #[path = "cluster/membership.rs"]
 mod membership;
 #[path = "cluster/newcomer.rs"]
@@ -28,12 +30,16 @@ use std::time::Duration;
 
 use fabric::Fabric;
 use fake::{Agent, StorageNode, eventually};
+use outrider_api as api;
+use outrider_client::Operator;
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::error_code;
 use outrider_proto::ids::{ChunkId, VmGuid};
+use outrider_proto::role::Role;
 use outrider_proto::rpc::{self, agent_down::What, job_lease::Work};
 use outrider_proto::status::detail;
 use outrider_proto::ticket::{Ticket, VALIDITY};
+use outrider_settings::group::GroupSettings;
 
 fn code(status: &tonic::Status) -> String {
     detail(status).map(|d| d.code).unwrap_or_else(|| format!("{status:?}"))
@@ -50,18 +56,9 @@ async fn a_new_leader_takes_over_and_knows_everything() {
     fabric.stop(old).await;
     let new = fabric.leader().await;
     assert_ne!(old, new);
-    let vms = fabric.operator().await.list_vms(rpc::ListVmsRequest::default()).await;
-    assert_eq!(vms.expect("the leader answers").into_inner().vms[0].name, "web");
+    let vms = fabric.operator().await.vms("").await;
+    assert_eq!(vms.expect("the leader answers")[0].name, "web");
     fabric.shutdown().await;
-}
-
-fn named_group(name: &str) -> rpc::CreateGroupRequest {
-    rpc::CreateGroupRequest {
-        name: name.into(),
-        name_patterns: vec!["*".into()],
-        policy: Some(rpc::Policy { require_all_disks: true, ..Default::default() }),
-        ..Default::default()
-    }
 }
 
 /// Two of three members have a change. One loses its disk, the other is away, and the third never
@@ -72,8 +69,7 @@ async fn a_member_that_lost_its_disk_does_not_outvote_one_with_a_longer_log() {
     let leader = fabric.leader().await;
     let (lost, behind) = (fabric.others(leader)[0], fabric.others(leader)[1]);
     fabric.stop(behind).await;
-    let request = named_group("confirmed");
-    fabric.operator_at(leader).await.create_group(request).await.expect("a quorum has it");
+    fabric.create_group("confirmed").await.expect("a quorum has it");
     fabric.stop(lost).await;
     fabric.stop(leader).await;
     fabric.lose_disk(lost);
@@ -88,9 +84,7 @@ async fn a_member_that_lost_its_disk_does_not_outvote_one_with_a_longer_log() {
     assert_eq!(fabric.standing(lost).await, (0, None), "it took part without knowing anything");
 
     fabric.start_again(leader).await;
-    let groups = fabric.operator().await.list_groups(rpc::ListGroupsRequest {}).await;
-    let groups = groups.expect("there is a leader").into_inner().groups;
-    assert_eq!(groups[0].name, "confirmed", "what a quorum confirmed is there");
+    assert_eq!(fabric.group_names().await, ["confirmed"], "what a quorum confirmed is there");
     fabric.shutdown().await;
 }
 
@@ -99,12 +93,13 @@ async fn a_follower_says_who_leads_and_answers_status_as_stale() {
     let fabric = Fabric::start(3).await;
     let leader = fabric.leader().await;
     let follower = fabric.others(leader)[0];
-    let mut operator = fabric.operator_at(follower).await;
-    let status = operator.list_vms(rpc::ListVmsRequest::default()).await.expect_err("no leader");
+    let operator = fabric.operator_at(follower).await;
+    let status = operator.call(api::vm_calls::list(), &api::VmQuery::default()).await;
+    let status = status.expect_err("no leader");
     let detail = detail(&status).expect("a detail");
     assert_eq!(detail.code, error_code::NOT_LEADER.code);
     assert_eq!(detail.leader, fabric.address(leader));
-    let status = operator.status(rpc::StatusRequest {}).await.expect("any member").into_inner();
+    let status = operator.status().await.expect("any member");
     assert!(status.stale && status.members.len() == 3, "{status:?}");
     assert_eq!(status.leader_id, leader);
     fabric.shutdown().await;
@@ -114,8 +109,8 @@ async fn a_follower_says_who_leads_and_answers_status_as_stale() {
 async fn roles_and_names_are_kept_apart() {
     let fabric = Fabric::start(1).await;
     let leader = fabric.leader().await;
-    let mut as_agent = fabric.operator_as(leader, fabric::Caller::Node("hv1")).await;
-    let status = as_agent.list_hosts(rpc::ListHostsRequest {}).await.expect_err("an agent");
+    let as_agent = fabric.operator_as(leader, fabric::Caller::Node("hv1")).await;
+    let status = as_agent.call(api::host_calls::list(), &()).await.expect_err("an agent");
     assert_eq!(code(&status), error_code::DENIED.code);
     let status =
         Agent::try_attach(&fabric, "hv1", "hv2", 1).await.map(drop).expect_err("another's name");
@@ -136,29 +131,29 @@ async fn two_vms_of_one_name_are_distinguished_by_key() {
         .inventory(&[("twin", a, "hv1"), ("twin", b, "hv1"), ("alone", VmGuid::random(), "hv1")])
         .await;
     fabric.vm_on("alone", "hv1").await;
-    let mut operator = fabric.operator().await;
-    let group = |vms: &[&str], name: &str| rpc::CreateGroupRequest {
-        name: name.to_owned(),
-        vms: vms.iter().map(|v| (*v).to_owned()).collect(),
-        ..rpc::CreateGroupRequest::default()
+    let operator = fabric.operator().await;
+    let create_group = async |vms: &[&str], name: &str| {
+        let settings = GroupSettings {
+            name: Some(name.to_owned()),
+            add_vms: vms.iter().map(|v| (*v).to_owned()).collect(),
+            ..GroupSettings::default()
+        };
+        operator.call(api::group_calls::create(), &settings).await
     };
-    let status = operator.create_group(group(&["twin"], "g")).await.expect_err("ambiguous");
+    let status = create_group(&["twin"], "g").await.expect_err("ambiguous");
     assert_eq!(code(&status), error_code::AMBIGUOUS_NAME.code);
     assert!(status.message().contains(&a.to_string()) && status.message().contains(&b.to_string()));
-    let status = operator.create_group(group(&["nobody"], "g")).await.expect_err("unknown");
+    let status = create_group(&["nobody"], "g").await.expect_err("unknown");
     assert_eq!(code(&status), error_code::UNKNOWN_VM.code);
-    let status = operator.create_group(group(&["alone"], "a\nb")).await.expect_err("bad name");
+    let status = create_group(&["alone"], "a\nb").await.expect_err("bad name");
     assert_eq!(code(&status), error_code::BAD_NAME.code);
     let key = format!("cluster/{a}");
-    let made =
-        operator.create_group(group(&[&key, "alone"], "g")).await.expect("by key").into_inner();
-    assert_eq!(made.vms.len(), 2);
-    let status = operator.create_group(group(&["alone"], "h")).await.expect_err("taken");
+    let made = create_group(&[&key, "alone"], "g").await.expect("by key");
+    assert_eq!(made.group.group.vms.len(), 2);
+    let status = create_group(&["alone"], "h").await.expect_err("taken");
     assert_eq!(code(&status), error_code::VM_TAKEN.code);
-    let status = operator
-        .restore(rpc::RestoreRequest { vm: "alone".into(), ..Default::default() })
-        .await
-        .expect_err("no point");
+    let restore = api::RestoreRequest { vm: "alone".into(), ..Default::default() };
+    let status = operator.restore(restore).await.expect_err("no point");
     assert_eq!(code(&status), error_code::UNKNOWN_POINT.code);
     fabric.shutdown().await;
 }
@@ -169,29 +164,21 @@ async fn two_vms_of_one_name_are_distinguished_by_key() {
 async fn a_backup_is_committed_by_receipts_only_and_survives_a_restart_from_disk() {
     let mut fabric = Fabric::start(3).await;
     let nodes = StorageNode::attach_three(&fabric).await;
-    let layout = fabric.layout().await;
+    let layout = nodes[0].layout().await;
     let mut hv1 = Agent::attach(&fabric, "hv1", 1).await;
     let vm = VmGuid::random();
     hv1.inventory(&[("db", vm, "hv1")]).await;
     fabric.vm_on("db", "hv1").await;
-    let mut operator = fabric.operator().await;
-    let group = rpc::CreateGroupRequest {
-        name: "all".into(),
-        name_patterns: vec!["*".into()],
-        ..Default::default()
-    };
-    operator.create_group(group).await.expect("created");
-    let run = rpc::RunBackupRequest { group: "all".into(), ..Default::default() };
-    let job = operator.run_backup(run).await.expect("runs").into_inner().jobs.remove(0);
+    let operator = fabric.operator().await;
+    fabric.create_group("all").await.expect("created");
+    let run = api::BackupRequest { group: "all".into(), ..Default::default() };
+    let job = operator.run_backup(run).await.expect("runs").remove(0);
     let lease = hv1.lease().await;
     assert_eq!(lease.job_id, job.job_id);
     assert!(lease.keys.is_some() && lease.layout.is_some() && !lease.predecessor_open);
     let Some(Work::Backup(work)) = lease.work.clone() else { panic!("no backup: {lease:?}") };
 
-    let status = operator
-        .run_backup(rpc::RunBackupRequest { vm: "db".into(), ..Default::default() })
-        .await
-        .expect_err("one job a VM");
+    let status = fabric.back_up("db").await.expect_err("one job a VM");
     assert_eq!(code(&status), error_code::BUSY.code);
 
     let duty = hv1.record_duty(&lease).await.expect("recorded");
@@ -218,36 +205,26 @@ async fn a_backup_is_committed_by_receipts_only_and_survives_a_restart_from_disk
     hv1.finish(&lease, true).await.expect("finished");
     fabric.job_in(&job.job_id, "completed").await;
 
-    let restore = rpc::RestoreRequest {
+    let restore = api::RestoreRequest {
         vm: "db".into(),
-        new_name: "db copy".into(),
+        name: "db copy".into(),
         to_host: "hv1".into(),
         ..Default::default()
     };
-    let restore = operator.restore(restore).await.expect("created").into_inner();
+    let restore = operator.restore(restore).await.expect("created");
     let lease = hv1.lease().await;
     assert_eq!(lease.job_id, restore.job_id);
     assert!(matches!(&lease.work, Some(Work::Restore(r)) if r.target_name == "db copy"));
-    let access = operator
-        .read_access(rpc::ReadAccessRequest {
-            point_id: work.point_id.clone(),
-            ..Default::default()
-        })
-        .await
-        .expect("given")
-        .into_inner();
+    let access = operator.read_access(&work.point_id).await.expect("given");
     assert!(access.keys.is_some() && !access.ticket.is_empty());
 
     fabric.restart_all().await;
-    let mut operator = fabric.operator().await;
-    let points = operator
-        .list_points(rpc::ListPointsRequest { vm: "db".into(), with_ways_back: false })
-        .await;
-    let points = points.expect("answers").into_inner().points;
+    let operator = fabric.operator().await;
+    let points = operator.points("db").await.expect("answers");
     assert_eq!(points.len(), 1);
     assert_eq!(points[0].point_id, work.point_id);
-    let vms = operator.list_vms(rpc::ListVmsRequest::default()).await.expect("answers");
-    assert_eq!(vms.into_inner().vms[0].bound_reference_point, "rp-1");
+    let vms = operator.vms("").await.expect("answers");
+    assert_eq!(vms[0].bound_reference_point, "rp-1");
     // After the restart, the same agent gets its restore again, and the old commit gets the same
     // answer.
     let mut hv1 = Agent::attach(&fabric, "hv1", 1).await;
@@ -261,16 +238,14 @@ async fn a_backup_is_committed_by_receipts_only_and_survives_a_restart_from_disk
 async fn after_a_move_the_old_host_is_superseded_and_the_new_one_continues_with_the_job() {
     let fabric = Fabric::start(1).await;
     let nodes = StorageNode::attach_three(&fabric).await;
-    let layout = fabric.layout().await;
+    let layout = nodes[0].layout().await;
     let mut hv1 = Agent::attach(&fabric, "hv1", 1).await;
     let mut hv2 = Agent::attach(&fabric, "hv2", 7).await;
     let vm = VmGuid::random();
     hv1.inventory(&[("db", vm, "hv1")]).await;
     hv2.inventory(&[]).await;
     fabric.vm_on("db", "hv1").await;
-    let mut operator = fabric.operator().await;
-    let run = rpc::RunBackupRequest { vm: "db".into(), ..Default::default() };
-    let job = operator.run_backup(run).await.expect("runs").into_inner().jobs.remove(0);
+    let job = fabric.back_up("db").await.expect("runs");
     let first = hv1.lease().await;
     let Some(Work::Backup(work)) = first.work.clone() else { panic!("no backup") };
     let duty = hv1.record_duty(&first).await.expect("recorded");
@@ -327,12 +302,11 @@ async fn after_a_move_the_old_host_is_superseded_and_the_new_one_continues_with_
 async fn a_restarted_storage_node_voids_its_receipts() {
     let fabric = Fabric::start(1).await;
     let mut nodes = StorageNode::attach_three(&fabric).await;
-    let layout = fabric.layout().await;
+    let layout = nodes[0].layout().await;
     let mut hv1 = Agent::attach(&fabric, "hv1", 1).await;
     hv1.inventory(&[("db", VmGuid::random(), "hv1")]).await;
     fabric.vm_on("db", "hv1").await;
-    let run = rpc::RunBackupRequest { vm: "db".into(), ..Default::default() };
-    fabric.operator().await.run_backup(run).await.expect("runs");
+    fabric.back_up("db").await.expect("runs");
     let lease = hv1.lease().await;
     let Some(Work::Backup(work)) = lease.work.clone() else { panic!("no backup") };
     let manifest = ChunkId([9; 32]);
@@ -362,9 +336,7 @@ async fn a_holder_keeps_its_lease_only_while_it_sends_heartbeats() {
     let vm = VmGuid::random();
     hv1.inventory(&[("db", vm, "hv1")]).await;
     fabric.vm_on("db", "hv1").await;
-    let run = rpc::RunBackupRequest { vm: "db".into(), ..Default::default() };
-    let job =
-        fabric.operator().await.run_backup(run).await.expect("runs").into_inner().jobs.remove(0);
+    let job = fabric.back_up("db").await.expect("runs");
     let lease = hv1.lease().await;
     // This takes longer than a lease, so only renewals can keep the lease alive.
     for beat in 1..=8 {
@@ -402,15 +374,19 @@ async fn tickets_last_for_hours_and_storage_nodes_hear_at_once_who_was_removed()
     let mut hv1 = Agent::attach(&fabric, "hv1", 1).await;
     hv1.inventory(&[("db", VmGuid::random(), "hv1")]).await;
     fabric.vm_on("db", "hv1").await;
-    let run = rpc::RunBackupRequest { vm: "db".into(), ..Default::default() };
-    fabric.operator().await.run_backup(run).await.expect("runs");
+    fabric.back_up("db").await.expect("runs");
     let lease = hv1.lease().await;
     let ticket = Ticket::verify(&lease.ticket, &facts.ticket_key).expect("signed by the fabric");
     let latest =
         SystemClock::new().unix_millis() + u64::try_from(VALIDITY.as_millis()).expect("fits");
     assert!(ticket.not_after_unix_ms <= latest);
-    let forget = rpc::ForgetHostRequest { host: "hv1".into(), force: true };
-    fabric.operator().await.forget_host(forget).await.expect("removed");
+    let forget = api::ForgetHostRequest { force: true };
+    fabric
+        .operator()
+        .await
+        .call(api::host_calls::forget().of("hv1"), &forget)
+        .await
+        .expect("removed");
     nodes[0].hears_of_a_refused_key().await;
     fabric.shutdown().await;
 }
@@ -419,13 +395,11 @@ async fn tickets_last_for_hours_and_storage_nodes_hear_at_once_who_was_removed()
 async fn a_running_job_continues_under_the_next_leader() {
     let mut fabric = Fabric::start(3).await;
     let nodes = StorageNode::attach_three(&fabric).await;
-    let layout = fabric.layout().await;
+    let layout = nodes[0].layout().await;
     let mut hv1 = Agent::attach(&fabric, "hv1", 1).await;
     hv1.inventory(&[("db", VmGuid::random(), "hv1")]).await;
     fabric.vm_on("db", "hv1").await;
-    let run = rpc::RunBackupRequest { vm: "db".into(), ..Default::default() };
-    let job =
-        fabric.operator().await.run_backup(run).await.expect("runs").into_inner().jobs.remove(0);
+    let job = fabric.back_up("db").await.expect("runs");
     let lease = hv1.lease().await;
     let Some(Work::Backup(work)) = lease.work.clone() else { panic!("no backup") };
     let old = fabric.leader().await;
@@ -461,24 +435,17 @@ async fn watching_shows_progress_and_ends_with_the_job() {
     let mut hv1 = Agent::attach(&fabric, "hv1", 1).await;
     hv1.inventory(&[("db", VmGuid::random(), "hv1")]).await;
     fabric.vm_on("db", "hv1").await;
-    let mut operator = fabric.operator().await;
-    let run = rpc::RunBackupRequest { vm: "db".into(), ..Default::default() };
-    let job = operator.run_backup(run).await.expect("runs").into_inner().jobs.remove(0);
-    let watch = rpc::WatchJobsRequest { job_ids: vec![job.job_id.clone()] };
-    let mut watch = operator.watch_jobs(watch).await.expect("watches").into_inner();
+    let operator = fabric.operator_at_leader().await;
+    let job = fabric.back_up("db").await.expect("runs");
+    let watch = api::WatchJobsRequest { job_ids: vec![job.job_id.clone()] };
+    let mut watch = operator.open(api::job_calls::watch(), &watch).await.expect("watches");
     let lease = hv1.lease().await;
     hv1.progress(&lease, "running", 4096).await;
     let mut states = Vec::new();
-    while let Some(job) = watch.message().await.expect("a job") {
+    while let Some(job) = watch.next_job().await.expect("a job") {
         if job.state == "running" && !states.contains(&job.state) {
             assert_eq!(job.stats.unwrap_or_default().read_bytes, 4096);
-            operator
-                .cancel_job(rpc::CancelJobRequest {
-                    job_id: job.job_id.clone(),
-                    ..Default::default()
-                })
-                .await
-                .expect("cancelled");
+            operator.call(api::job_calls::cancel().of(&job.job_id), &()).await.expect("cancelled");
         }
         states.push(job.state);
     }
@@ -500,27 +467,19 @@ async fn a_leader_without_a_quorum_disconnects_its_agents_and_marks_its_answers_
         fabric.stop(other).await;
     }
     hv1.cut_off().await;
-    let status = fabric.operator_at(leader).await.status(rpc::StatusRequest {}).await;
-    assert!(status.expect("answers").into_inner().stale);
+    let status = fabric.operator_at(leader).await.status().await;
+    assert!(status.expect("answers").stale);
     fabric.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_shared_leader_client_finds_us() {
-    use outrider_process::net::leader::LeaderClient;
-    use outrider_proto::role::Role;
-    use outrider_proto::rpc::operator_client::OperatorClient;
     let fabric = Fabric::start(3).await;
     let leader = fabric.leader().await;
     let mut addresses: Vec<String> =
         fabric.others(leader).iter().map(|id| fabric.address(*id)).collect();
     addresses.push(fabric.address(leader));
-    let client = LeaderClient::new(addresses, fabric.identity(Role::Operator, "ann"));
-    let hosts = client
-        .call(Duration::from_secs(10), |channel| async move {
-            OperatorClient::new(channel).list_hosts(rpc::ListHostsRequest {}).await
-        })
-        .await;
-    assert!(hosts.expect("the leader answers").into_inner().hosts.is_empty());
+    let operator = Operator::new(addresses, fabric.identity(Role::Operator, "ann"), fake::DEADLINE);
+    assert!(operator.hosts().await.expect("the leader answers").is_empty());
     fabric.shutdown().await;
 }

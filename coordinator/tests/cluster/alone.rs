@@ -1,16 +1,15 @@
 //! A member that lost its folder and whose configuration lists no other member. It would create a
 //! fabric of its own.
 
-use outrider_proto::rpc;
+use outrider_api as api;
 
 use crate::fabric::Fabric;
 use crate::fake::eventually;
-use crate::named_group;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_lists_itself_alone_gives_way_to_its_fabric_and_waits_to_be_corrected() {
     let mut fabric = Fabric::start(3).await;
-    fabric.operator().await.create_group(named_group("kept")).await.expect("created");
+    fabric.create_group("kept").await.expect("created");
     fabric.stop(1).await;
     fabric.lose_disk(1);
     let leader = fabric.leader().await;
@@ -21,8 +20,8 @@ async fn a_member_that_lists_itself_alone_gives_way_to_its_fabric_and_waits_to_b
     })
     .await;
     eventually("it serves nobody", async || {
-        let mut operator = fabric.try_operator_at(1).await?;
-        operator.list_groups(rpc::ListGroupsRequest {}).await.err().map(drop)
+        let operator = fabric.try_operator_at(1).await?;
+        operator.call(api::group_calls::list(), &()).await.err().map(drop)
     })
     .await;
     assert_eq!(fabric.leader().await, leader, "the others go on");
@@ -36,7 +35,6 @@ async fn a_member_that_lists_itself_alone_gives_way_to_its_fabric_and_waits_to_b
     .await;
     let other = fabric.others(1).into_iter().find(|id| *id != leader).expect("three");
     fabric.stop(other).await;
-    let groups = fabric.operator().await.list_groups(rpc::ListGroupsRequest {}).await;
-    assert_eq!(groups.expect("a quorum").into_inner().groups[0].name, "kept");
+    assert_eq!(fabric.group_names().await, ["kept"]);
     fabric.shutdown().await;
 }

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use outrider_proto::ids::VmGuid;
-use outrider_proto::rpc;
 
 use crate::fabric::Fabric;
 use crate::fake::{Agent, StorageNode, eventually};
-use crate::named_group;
 
 /// A delay of 100 ms one way makes a round trip of 200 ms, three times what a heartbeat interval
 /// allows.
@@ -19,10 +17,9 @@ async fn members_far_apart_lead_lease_and_fail_over() {
     fabric.vm_on("web", "hv1").await;
     let old = fabric.leader().await;
     let (term, _) = fabric.standing(old).await;
-    let _storage = StorageNode::attach_three(&fabric).await;
-    fabric.layout().await;
-    let run = rpc::RunBackupRequest { vm: "web".into(), ..Default::default() };
-    fabric.operator().await.run_backup(run).await.expect("runs");
+    let nodes = StorageNode::attach_three(&fabric).await;
+    nodes[0].layout().await;
+    fabric.back_up("web").await.expect("runs");
     agent.lease().await;
     assert_eq!(fabric.standing(old).await.0, term, "the leader stayed");
 
@@ -38,7 +35,7 @@ async fn a_connection_that_carries_nothing_any_more_is_replaced_without_an_elect
     let follower = fabric.others(leader)[0];
     let (term, _) = fabric.standing(leader).await;
     fabric.relay(follower).freeze();
-    fabric.operator().await.create_group(named_group("later")).await.expect("a quorum has it");
+    fabric.create_group("later").await.expect("a quorum has it");
     let (_, last) = fabric.standing(leader).await;
     eventually("the member hears of it again", async || {
         (fabric.standing(follower).await.1 >= last).then_some(())

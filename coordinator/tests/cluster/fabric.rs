@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_api as api;
+use outrider_client::Operator;
+use outrider_console::{ConsoleFrontend, SitePaths};
 use outrider_coordinator::{Config, CoordinatorError, run};
 use outrider_harness::config::{FabricConfig, MemberConfig, table, text};
 use outrider_harness::relay::Relay;
@@ -14,11 +17,11 @@ use outrider_process::identity::Identity;
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::ids::FabricId;
-use outrider_proto::layout::Layout;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
-use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::rpc::raft_client::RaftClient;
+use outrider_reader::ConsoleFiles;
+use outrider_settings::group::GroupSettings;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -26,6 +29,7 @@ use toml::toml;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::fake::{DEADLINE, eventually};
+use crate::member_client::MemberClient;
 
 /// Outlasts a test, because the fake agents send heartbeats only when they are told to.
 const LEASE: Duration = Duration::from_secs(60);
@@ -148,7 +152,8 @@ impl Fabric {
     fn launch(&mut self, id: u64) -> oneshot::Receiver<outrider_process::net::ports::Ready> {
         let (ready, serves) = oneshot::channel();
         let token = CancellationToken::new();
-        let task = tokio::spawn(run(self.config(id), None, ready, token.clone()));
+        let console = ConsoleFrontend::boxed(Arc::new(ConsoleFiles), SitePaths::default());
+        let task = tokio::spawn(run(self.config(id), Some(console), ready, token.clone()));
         self.members.insert(id, Member { token, task });
         serves
     }
@@ -225,23 +230,29 @@ impl Fabric {
             .await
     }
 
-    /// An operator's client. `None` while the member is not running.
-    pub(crate) async fn try_operator_at(&self, id: u64) -> Option<OperatorClient<Channel>> {
-        let channel = self.try_channel(id, &self.caller(Caller::Operator)).await.ok()?;
-        Some(OperatorClient::new(channel))
+    /// An operator's client of one member. `None` while the member is not running.
+    pub(crate) async fn try_operator_at(&self, id: u64) -> Option<MemberClient> {
+        self.try_channel(id, &self.caller(Caller::Operator)).await.ok().map(MemberClient)
     }
 
-    pub(crate) async fn operator_as(&self, id: u64, caller: Caller) -> OperatorClient<Channel> {
-        OperatorClient::new(self.channel(id, &self.caller(caller)).await)
+    pub(crate) async fn operator_as(&self, id: u64, caller: Caller) -> MemberClient {
+        MemberClient(self.channel(id, &self.caller(caller)).await)
     }
 
-    pub(crate) async fn operator_at(&self, id: u64) -> OperatorClient<Channel> {
+    pub(crate) async fn operator_at(&self, id: u64) -> MemberClient {
         self.operator_as(id, Caller::Operator).await
     }
 
-    pub(crate) async fn operator(&self) -> OperatorClient<Channel> {
-        let leader = self.leader().await;
-        self.operator_at(leader).await
+    /// Waits for a leader. The client stays with that member.
+    pub(crate) async fn operator_at_leader(&self) -> MemberClient {
+        self.operator_at(self.leader().await).await
+    }
+
+    /// Waits for a leader, and returns the client of the command line.
+    pub(crate) async fn operator(&self) -> Operator {
+        let leader = self.address(self.leader().await);
+
+        Operator::new(vec![leader], self.caller(Caller::Operator), DEADLINE)
     }
 
     pub(crate) async fn raft_as(
@@ -264,8 +275,8 @@ impl Fabric {
     pub(crate) async fn leader(&self) -> u64 {
         eventually("there is a leader", async || {
             for id in self.members.keys() {
-                let reply = self.operator_at(*id).await.status(rpc::StatusRequest {}).await;
-                if reply.is_ok_and(|r| !r.get_ref().stale && r.get_ref().leader_id == *id) {
+                let reply = self.operator_at(*id).await.status().await;
+                if reply.is_ok_and(|status| !status.stale && status.leader_id == *id) {
                     return Some(*id);
                 }
             }
@@ -274,29 +285,41 @@ impl Fabric {
         .await
     }
 
-    /// Waits for the layout and returns it.
-    pub(crate) async fn layout(&self) -> Layout {
-        eventually("a layout is made", async || {
-            let status = self.operator().await.status(rpc::StatusRequest {}).await.ok()?;
-            Layout::try_from(&status.into_inner().layout?).ok()
-        })
-        .await
+    /// Asks the leader once to create a group of all VMs.
+    pub(crate) async fn create_group(&self, name: &str) -> Result<(), tonic::Status> {
+        let settings = GroupSettings {
+            name: Some(name.to_owned()),
+            name_patterns: Some(vec!["*".into()]),
+            ..GroupSettings::default()
+        };
+
+        self.operator_at_leader().await.call(api::group_calls::create(), &settings).await.map(drop)
+    }
+
+    pub(crate) async fn group_names(&self) -> Vec<String> {
+        let groups = self.operator().await.groups().await.expect("answers");
+
+        groups.into_iter().map(|group| group.name).collect()
+    }
+
+    /// Starts a backup of a VM.
+    pub(crate) async fn back_up(&self, vm: &str) -> Result<api::Job, tonic::Status> {
+        let request = api::BackupRequest { vm: vm.to_owned(), ..Default::default() };
+
+        Ok(self.operator().await.run_backup(request).await?.remove(0))
     }
 
     /// Waits until a VM is placed on the host.
     pub(crate) async fn vm_on(&self, name: &str, host: &str) {
         eventually("the VM is placed", async || {
-            let request = rpc::ListVmsRequest::default();
-            let vms = self.operator().await.list_vms(request).await.ok()?.into_inner().vms;
+            let vms = self.operator().await.vms("").await.ok()?;
             vms.iter().any(|vm| vm.name == name && vm.host == host).then_some(())
         })
         .await;
     }
 
-    pub(crate) async fn job(&self, id: &str) -> rpc::Job {
-        let request = rpc::ListJobsRequest { job_id: id.to_owned(), ..Default::default() };
-        let reply = self.operator().await.list_jobs(request).await.expect("answers");
-        reply.into_inner().jobs.remove(0)
+    pub(crate) async fn job(&self, id: &str) -> api::Job {
+        self.operator().await.job(id).await.expect("answers")
     }
 
     /// Waits until a job has this state.

@@ -316,13 +316,7 @@ impl StorageNode {
 
     /// Waits for the layout.
     pub(crate) async fn layout(&self) -> Layout {
-        self.wait("a layout is made", |what| match what {
-            storage_down::What::Layout(layout) => {
-                Some(Layout::try_from(&layout).expect("a good layout"))
-            }
-            _ => None,
-        })
-        .await
+        next_layout(&mut *self.down.lock().await).await
     }
 
     /// Waits until the certificates of this member (`role/name`) are among the revoked ones.
@@ -355,21 +349,37 @@ impl StorageNode {
     }
 
     async fn wait<T>(&self, what: &str, find: impl Fn(storage_down::What) -> Option<T>) -> T {
-        let wait = async {
-            let mut down = self.down.lock().await;
-            loop {
-                let message = down.message().await.expect("the stream is open");
-                let message = message.expect("the stream is open").what;
-                if let Some(found) = message.and_then(&find) {
-                    return found;
-                }
-            }
-        };
-        let Ok(found) = tokio::time::timeout(DEADLINE, wait).await else {
-            panic!("timed out: {what}")
-        };
-        found
+        next_message(&mut *self.down.lock().await, what, find).await
     }
+}
+
+/// Waits for the layout on a storage node's stream.
+pub(crate) async fn next_layout(down: &mut Streaming<rpc::StorageDown>) -> Layout {
+    next_message(down, "a layout is made", |what| match what {
+        storage_down::What::Layout(layout) => {
+            Some(Layout::try_from(&layout).expect("a good layout"))
+        }
+        _ => None,
+    })
+    .await
+}
+
+async fn next_message<T>(
+    down: &mut Streaming<rpc::StorageDown>,
+    what: &str,
+    find: impl Fn(storage_down::What) -> Option<T>,
+) -> T {
+    let wait = async {
+        loop {
+            let message = down.message().await.expect("the stream is open");
+            let message = message.expect("the stream is open").what;
+            if let Some(found) = message.and_then(&find) {
+                return found;
+            }
+        }
+    };
+    let Ok(found) = tokio::time::timeout(DEADLINE, wait).await else { panic!("timed out: {what}") };
+    found
 }
 
 /// A storage node's stream. The node is attached while both ends are kept.

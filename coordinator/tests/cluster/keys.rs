@@ -1,9 +1,9 @@
 //! Which encryption keys a host gets.
 
+use outrider_api as api;
 use outrider_proto::ids::VmGuid;
-use outrider_proto::role::Role;
 use outrider_proto::rpc;
-use outrider_proto::rpc::groups_client::GroupsClient;
+use outrider_settings::group::GroupSettings;
 
 use crate::fabric::Fabric;
 use crate::fake::{Agent, StorageNode, eventually};
@@ -19,22 +19,19 @@ async fn a_host_gets_only_the_keys_of_the_groups_that_it_works_for() {
     fabric.vm_on("shop", "hv1").await;
     fabric.vm_on("payroll", "hv2").await;
 
-    let ann = fabric.identity(Role::Operator, "ann");
-    let groups = GroupsClient::new(fabric.channel(1, &ann).await);
-    let own = rpc::GroupChanges {
+    let operator = fabric.operator().await;
+    let own = GroupSettings {
         name: Some("staff".into()),
         add_vms: vec!["payroll".into()],
         own_keys: Some(true),
         ..Default::default()
     };
-    let request = rpc::ChangeGroupRequest { changes: Some(own), ..Default::default() };
     // A new fabric first has to know that all members understand the change.
-    let made = async || groups.clone().change_group(request.clone()).await.ok();
+    let made = async || operator.call(api::group_calls::create(), &own).await.ok();
     eventually("the group is made", made).await;
 
     for vm in ["shop", "payroll"] {
-        let run = rpc::RunBackupRequest { vm: vm.into(), ..Default::default() };
-        fabric.operator().await.run_backup(run).await.expect("runs");
+        fabric.back_up(vm).await.expect("runs");
     }
     let keys = [hv1.lease().await, hv2.lease().await].map(|lease| lease.keys.expect("keys"));
     assert_ne!(keys[0].domain, keys[1].domain);

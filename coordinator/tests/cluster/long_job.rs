@@ -107,14 +107,13 @@ impl Job {
 async fn tens_of_thousands_of_barriers_commit_and_a_void_receipt_among_them_is_found() {
     let mut fabric = Fabric::start_with(3, None, LEASE).await;
     let tier = MemoryTier::of_fabric(fabric.id, 3, 64, 3, 2);
-    let first = register(&fabric, &tier).await;
-    let (_keep, layout) = watch::channel(fabric.layout().await);
+    let mut first = register(&fabric, &tier).await;
+    let (_keep, layout) = watch::channel(fake::next_layout(&mut first[0].1).await);
     let mut hv1 = Agent::attach(&fabric, "hv1", 1).await;
     let vm = VmGuid::random();
     hv1.inventory(&[("db", vm, "hv1")]).await;
     fabric.vm_on("db", "hv1").await;
-    let run = rpc::RunBackupRequest { vm: "db".into(), ..Default::default() };
-    fabric.operator().await.run_backup(run).await.expect("runs");
+    fabric.back_up("db").await.expect("runs");
     let lease = hv1.lease().await;
     let Some(Work::Backup(work)) = lease.work.clone() else { panic!("no backup") };
 

@@ -2,57 +2,63 @@
 
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_proto::error_code;
-use outrider_proto::rpc;
 use tonic::Status;
 
+use crate::code;
 use crate::fabric::Fabric;
 use crate::fake::eventually;
 use crate::newcomer::{Dies, Newcomer};
-use crate::{code, named_group};
 
 impl Fabric {
+    /// Asks the leader once to add the coordinator that listens at the address of `runs_as`.
+    async fn ask_to_add(&self, id: u64, runs_as: u64) -> Result<api::CoordinatorAddition, Status> {
+        let request = api::AddCoordinatorRequest { id, address: self.address(runs_as) };
+
+        self.operator_at_leader().await.call(api::coordinator_calls::add(), &request).await
+    }
+
     /// Repeats the request until the new coordinator votes.
     async fn add(&self, id: u64) {
         eventually("the new coordinator votes", async || {
-            let request = rpc::AddCoordinatorRequest { id, address: self.address(id) };
-            let reply = self.operator().await.add_coordinator(request).await.expect("is added");
-            reply.into_inner().waits.is_empty().then_some(())
+            self.ask_to_add(id, id).await.expect("is added").waits.is_empty().then_some(())
         })
         .await;
     }
 
     async fn remove(&self, id: u64) -> Result<(), Status> {
-        let request = rpc::RemoveCoordinatorRequest { id };
-        self.operator().await.remove_coordinator(request).await.map(drop)
+        let remove = api::coordinator_calls::remove().of(&id.to_string());
+
+        self.operator_at_leader().await.call(remove, &()).await.map(drop)
+    }
+
+    async fn audit_entries(&self) -> usize {
+        let query = api::AuditQuery::default();
+        let log = self.operator().await.call(api::audit_calls::list(), &query).await;
+
+        log.expect("answers").entries.len()
     }
 
     /// Waits until exactly these coordinators vote.
     async fn votes(&self, expected: &[u64]) {
         eventually(&format!("{expected:?} vote"), async || {
-            let request = rpc::ListCoordinatorsRequest {};
-            let reply = self.operator().await.list_coordinators(request).await.ok()?;
-            let all = reply.into_inner().coordinators.into_iter();
+            let all = self.operator().await.coordinators().await.ok()?.into_iter();
             let votes: Vec<u64> = all.filter(|c| c.votes).map(|c| c.id).collect();
             (votes == expected).then_some(())
         })
         .await;
-    }
-
-    async fn groups(&self) -> Vec<String> {
-        let reply = self.operator().await.list_groups(rpc::ListGroupsRequest {}).await;
-        reply.expect("answers").into_inner().groups.into_iter().map(|g| g.name).collect()
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_coordinator_grows_to_three_and_a_dead_one_is_replaced() {
     let mut fabric = Fabric::start(1).await;
-    fabric.operator().await.create_group(named_group("first")).await.expect("created");
+    fabric.create_group("first").await.expect("created");
     for id in [2, 3] {
         fabric.start_new(id).await;
         eventually("it says that it is not a member", async || {
-            let status = fabric.operator_at(id).await.status(rpc::StatusRequest {}).await;
+            let status = fabric.operator_at(id).await.status().await;
             status.err().filter(|s| s.message().contains("not a member")).map(drop)
         })
         .await;
@@ -60,10 +66,10 @@ async fn one_coordinator_grows_to_three_and_a_dead_one_is_replaced() {
         fabric.add(id).await;
     }
 
-    let to = rpc::TransferLeaderRequest { id: 2 };
-    let reply = fabric.operator().await.transfer_leader(to).await.expect("it hands over");
-    assert_eq!((reply.into_inner().leader, fabric.leader().await), (2, 2));
-    assert_eq!(fabric.groups().await, ["first"]);
+    let to = api::TransferLeaderRequest { id: 2 };
+    let reply = fabric.operator().await.call(api::coordinator_calls::transfer_leader(), &to).await;
+    assert_eq!((reply.expect("it hands over").leader, fabric.leader().await), (2, 2));
+    assert_eq!(fabric.group_names().await, ["first"]);
 
     fabric.stop(3).await;
     let refused = fabric.remove(1).await.expect_err("2 alone is not a quorum of 2 and 3");
@@ -71,11 +77,9 @@ async fn one_coordinator_grows_to_three_and_a_dead_one_is_replaced() {
     fabric.remove(3).await.expect("a dead one goes");
     fabric.remove(3).await.expect("and is gone");
     fabric.start_new(4).await;
-    let request = rpc::AddCoordinatorRequest { id: 3, address: fabric.address(4) };
-    let refused = fabric.operator().await.add_coordinator(request).await.expect_err("used before");
+    let refused = fabric.ask_to_add(3, 4).await.expect_err("used before");
     assert!(refused.message().contains("never used"), "{refused:?}");
-    let request = rpc::AddCoordinatorRequest { id: 5, address: fabric.address(4) };
-    let refused = fabric.operator().await.add_coordinator(request).await.expect_err("it is 4");
+    let refused = fabric.ask_to_add(5, 4).await.expect_err("it is 4");
     assert!(refused.message().contains("with id 4, not 5"), "{refused:?}");
     fabric.add(4).await;
 
@@ -84,13 +88,13 @@ async fn one_coordinator_grows_to_three_and_a_dead_one_is_replaced() {
     assert_eq!(code(&asked), error_code::NOT_LEADER.code, "{asked:?}");
     fabric.remove(2).await.expect("the new leader removes it");
     eventually("it says that it was removed", async || {
-        let status = fabric.operator_at(2).await.status(rpc::StatusRequest {}).await;
+        let status = fabric.operator_at(2).await.status().await;
         status.err().filter(|s| s.message().contains("was removed")).map(drop)
     })
     .await;
     fabric.stop(2).await;
     fabric.restart_all().await;
-    assert_eq!(fabric.groups().await, ["first"]);
+    assert_eq!(fabric.group_names().await, ["first"]);
     fabric.shutdown().await;
 }
 
@@ -99,16 +103,17 @@ async fn a_leader_hands_over_while_it_is_asked() {
     let fabric = Fabric::start(3).await;
     let old = fabric.leader().await;
     let handed = tokio::time::Instant::now();
-    let to = rpc::TransferLeaderRequest { id: 0 };
-    let mut operator = fabric.operator_at(old).await;
-    let (reply, ()) = tokio::join!(operator.transfer_leader(to), async {
+    let to = api::TransferLeaderRequest { id: 0 };
+    let operator = fabric.operator_at(old).await;
+    let transfer = operator.call(api::coordinator_calls::transfer_leader(), &to);
+    let (reply, ()) = tokio::join!(transfer, async {
         // Leadership checks and proposals must not keep the others from electing a new leader.
-        let mut other = fabric.operator_at(old).await;
+        let other = fabric.operator_at(old).await;
         while handed.elapsed() < Duration::from_secs(1) {
-            let _ = other.list_hosts(rpc::ListHostsRequest {}).await;
+            let _ = other.call(api::host_calls::list(), &()).await;
         }
     });
-    let new = reply.expect("it hands over").into_inner().leader;
+    let new = reply.expect("it hands over").leader;
     assert_ne!(new, old);
     assert_eq!(fabric.leader().await, new);
     fabric.shutdown().await;
@@ -119,11 +124,11 @@ async fn a_leader_hands_over_while_it_is_asked() {
 async fn the_next_leader_completes_what_the_last_one_began() {
     let mut fabric = Fabric::start(3).await;
     let newcomer = Newcomer::start(&mut fabric, 4, Dies::AsLearner).await;
-    let request = rpc::AddCoordinatorRequest { id: 4, address: fabric.address(4) };
-    let reply = eventually("it is a member", async || {
-        fabric.operator().await.add_coordinator(request.clone()).await.ok()
-    });
-    assert!(!reply.await.into_inner().waits.is_empty(), "and does not vote");
+    let reply = eventually("it is a member", async || fabric.ask_to_add(4, 4).await.ok()).await;
+    assert!(!reply.waits.is_empty(), "and does not vote");
+    let entries = fabric.audit_entries().await;
+    assert!(!fabric.ask_to_add(4, 4).await.expect("still a member").waits.is_empty());
+    assert_eq!(fabric.audit_entries().await, entries, "waiting leaves no entry");
     let old = fabric.leader().await;
     fabric.stop(old).await;
     newcomer.end().await;
@@ -132,8 +137,8 @@ async fn the_next_leader_completes_what_the_last_one_began() {
 
     fabric.start_again(old).await;
     let leader = fabric.leader().await;
-    let mut operator = fabric.operator_at(leader).await;
-    let remove = operator.remove_coordinator(rpc::RemoveCoordinatorRequest { id: 4 });
+    let operator = fabric.operator_at(leader).await;
+    let remove = operator.call(api::coordinator_calls::remove().of("4"), &());
     // Whether the change had begun, was half done or complete: the same command ends it.
     let (_, ()) = tokio::join!(remove, async { fabric.interrupt(leader) });
     fabric.stop(leader).await;
@@ -146,10 +151,9 @@ async fn the_next_leader_completes_what_the_last_one_began() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_coordinator_that_dies_before_its_vote_counts_gets_it_when_it_is_back() {
     let mut fabric = Fabric::start(1).await;
-    fabric.operator().await.create_group(named_group("kept")).await.expect("created");
+    fabric.create_group("kept").await.expect("created");
     let newcomer = Newcomer::start(&mut fabric, 2, Dies::BeforeItsVoteCounts).await;
-    let request = rpc::AddCoordinatorRequest { id: 2, address: fabric.address(2) };
-    let asked = fabric.operator().await.add_coordinator(request).await.expect_err("it died");
+    let asked = fabric.ask_to_add(2, 2).await.expect_err("it died");
     assert_eq!(code(&asked), error_code::NO_LEADER.code, "{asked:?}");
     assert!(asked.message().contains("start the coordinators that are down"), "{asked:?}");
 
@@ -159,7 +163,7 @@ async fn a_second_coordinator_that_dies_before_its_vote_counts_gets_it_when_it_i
     fabric.start_again(2).await;
     fabric.votes(&[1, 2]).await;
     fabric.add(2).await;
-    assert_eq!(fabric.groups().await, ["kept"]);
+    assert_eq!(fabric.group_names().await, ["kept"]);
     fabric.remove(2).await.expect("and it can be removed");
     fabric.votes(&[1]).await;
     fabric.shutdown().await;

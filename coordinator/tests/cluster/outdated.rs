@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use outrider_api as api;
 use outrider_proto::error_code::{MEMBER_OUTDATED, NOT_LEADER};
 use outrider_proto::layout::StorageNode;
 use outrider_proto::role::Role;
@@ -20,13 +21,12 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
+use crate::code;
 use crate::fabric::Fabric;
 use crate::fake::{Agent, eventually};
-use crate::{code, named_group};
 
-async fn status(fabric: &Fabric) -> rpc::StatusReply {
-    let reply = fabric.operator().await.status(rpc::StatusRequest {}).await;
-    reply.expect("the leader answers").into_inner()
+async fn status(fabric: &Fabric) -> api::FabricStatus {
+    fabric.operator().await.status().await.expect("the leader answers")
 }
 
 /// The alarms `member-outdated`, as `outrider status` prints them.
@@ -132,7 +132,7 @@ async fn an_old_coordinator_gets_no_entry_and_no_vote_and_catches_up_after_its_u
     assert!(alarm.contains("stop all coordinators, upgrade them together"), "{alarm}");
     let members = status(&fabric).await.members;
     assert!(members.iter().any(|member| member.id == id && member.role == "outdated"));
-    fabric.operator().await.create_group(named_group("all")).await.expect("two are a quorum");
+    fabric.create_group("all").await.expect("two are a quorum");
 
     let leader = fabric.leader().await;
     let (term, last_log) = fabric.standing(leader).await;
@@ -163,7 +163,7 @@ async fn an_old_coordinator_gets_no_entry_and_no_vote_and_catches_up_after_its_u
 #[tokio::test(flavor = "multi_thread")]
 async fn a_coordinator_that_stops_in_order_leaves_no_entry_to_replay() {
     let mut fabric = Fabric::start(1).await;
-    fabric.operator().await.create_group(named_group("all")).await.expect("created");
+    fabric.create_group("all").await.expect("created");
     fabric.stop(1).await;
 
     let whole_log = RaftStore::look(&fabric.data_dir(1)).expect("readable").applied.state;

@@ -2,25 +2,18 @@
 //! snapshot.
 
 use outrider_coordinator::{CoordinatorError, StartError};
-use outrider_proto::rpc;
 
 use crate::fabric::Fabric;
 use crate::fake::eventually;
-use crate::named_group;
 
 /// Creates a group. An attempt without an answer may have created it too.
 async fn create_group(fabric: &Fabric, name: &str) {
     eventually("a quorum takes the group", async || {
-        let _ = fabric.operator().await.create_group(named_group(name)).await;
-        let groups = fabric.operator().await.list_groups(rpc::ListGroupsRequest {}).await.ok()?;
-        groups.into_inner().groups.iter().any(|group| group.name == name).then_some(())
+        let _ = fabric.create_group(name).await;
+        let groups = fabric.operator().await.groups().await.ok()?;
+        groups.iter().any(|group| group.name == name).then_some(())
     })
     .await;
-}
-
-async fn groups(fabric: &Fabric) -> Vec<String> {
-    let groups = fabric.operator().await.list_groups(rpc::ListGroupsRequest {}).await;
-    groups.expect("answers").into_inner().groups.into_iter().map(|group| group.name).collect()
 }
 
 async fn remembers(fabric: &Fabric, id: u64) -> bool {
@@ -49,7 +42,7 @@ async fn a_member_that_was_set_back_hears_of_it_and_votes_when_it_has_caught_up(
     eventually("it takes part again", async || remembers(&fabric, reverted).await.then_some(()))
         .await;
     fabric.stop(leader).await;
-    assert_eq!(groups(&fabric).await, ["confirmed"], "both others have it by now");
+    assert_eq!(fabric.group_names().await, ["confirmed"], "both others have it by now");
     fabric.shutdown().await;
 }
 
@@ -71,7 +64,11 @@ async fn a_member_that_knows_more_than_its_leader_keeps_it_aside_and_joins_anew(
     fabric.put_copy_back(reverted);
     fabric.start_again(reverted).await;
     fabric.start_again(behind).await;
-    assert_eq!(groups(&fabric).await, ["known to all"], "two of three go on without the third");
+    assert_eq!(
+        fabric.group_names().await,
+        ["known to all"],
+        "two of three go on without the third"
+    );
 
     fabric.start_again(whole).await;
     eventually("it keeps its database aside", async || {
@@ -84,7 +81,7 @@ async fn a_member_that_knows_more_than_its_leader_keeps_it_aside_and_joins_anew(
     .await;
     eventually("it takes part again", async || remembers(&fabric, whole).await.then_some(())).await;
     create_group(&fabric, "new").await;
-    let mut groups = groups(&fabric).await;
+    let mut groups = fabric.group_names().await;
     groups.sort();
     assert_eq!(groups, ["known to all", "new"]);
     fabric.shutdown().await;
