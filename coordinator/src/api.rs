@@ -10,7 +10,6 @@ pub(crate) mod discovery;
 pub(crate) mod enrolment;
 pub(crate) mod guard;
 mod guests;
-mod members;
 pub mod operator;
 pub(crate) mod storage;
 
@@ -70,7 +69,15 @@ fn refused(refusal: &Refusal) -> Status {
         message = message.replace("apply --copies", "apply --replicas");
     }
 
-    let mut answer = status::status(refusal.code(), message);
+    // The state cannot print these into its texts, because it does not know the API.
+    let remedies = match refusal {
+        Refusal::Busy { job, .. } => vec![outrider_control::remedies::cancel_job(*job)],
+        Refusal::Unconfirmed => vec![outrider_api::Remedy::ConfirmRecovery],
+        _ => Vec::new(),
+    };
+
+    let advice = outrider_api::Advice { text: message, remedies };
+    let mut answer = advice.into_status(|message| status::status(refusal.code(), message));
     if let Refusal::StaleStorageNode { current, .. } = refusal {
         // A node that has lost its own record continues above this one.
         answer.metadata_mut().insert("outrider-incarnation", (*current).into());

@@ -1,8 +1,11 @@
 //! Checks that the commands exist that messages, help and documents advise.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::{Command, CommandFactory};
+use outrider_api::Remedy;
+use serde_json::{Value, json};
 
 /// Part of a refusal that the audit log hashes. The API names the option `--replicas` in its place.
 const AUDITED_ADVICE: &str = "storage layout apply --copies {}";
@@ -108,4 +111,68 @@ fn every_advised_command_exists() {
         }
     }
     assert!(flaws.is_empty(), "{}", flaws.join("\n"));
+}
+
+/// The values of a schema, with each combination of its choices. All texts are `name`.
+fn examples(schema: &Value, document: &Value, name: &str) -> Vec<Value> {
+    let of = |schema: &Value| examples(schema, document, name);
+
+    if let Some(reference) = schema["$ref"].as_str() {
+        return of(document.pointer(&reference[1..]).expect("a schema"));
+    }
+    if let Some(choices) = schema["oneOf"].as_array() {
+        return choices.iter().flat_map(of).collect();
+    }
+    if let Some(words) = schema["enum"].as_array() {
+        return words.clone();
+    }
+    let Some(fields) = schema["properties"].as_object() else {
+        return match schema["type"].as_str() {
+            Some("boolean") => vec![json!(false), json!(true)],
+            Some("null") => vec![Value::Null],
+            Some(_) => vec![json!(name)],
+            None => vec![Value::Null, json!(name)],
+        };
+    };
+
+    let mut objects = vec![json!({})];
+    for (key, field) in fields {
+        let with = |object: &Value, value| {
+            let mut object = object.clone();
+            object[key] = value;
+            object
+        };
+        let extended = of(field).into_iter().flat_map(|value| {
+            Vec::from_iter(objects.iter().map(|object| with(object, value.clone())))
+        });
+        objects = extended.collect();
+    }
+    objects
+}
+
+#[test]
+fn the_command_of_each_remedy_is_accepted_also_with_a_name_like_an_option() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/openapi.json");
+    let document: Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+    let parsed = |remedy: Value| {
+        let command = serde_json::from_value::<Remedy>(remedy).expect("a remedy").command();
+        let words = command.split(' ').map(|word| match word {
+            "RULE" | "TIME" => "4h",
+            "LEVEL" => "crash",
+            word => word,
+        });
+
+        let line = Vec::from_iter(words.map(OsString::from));
+        match super::spellings::parse(&line) {
+            Ok((cli, _)) => format!("{cli:?}"),
+            Err(error) => panic!("{command}: {error}"),
+        }
+    };
+
+    let [plain, hyphenated] = ["plain-name", "--wait"]
+        .map(|name| examples(&document["components"]["schemas"]["Remedy"], &document, name));
+    assert!(plain.len() > 50, "{plain:?}");
+    for (plain, hyphenated) in plain.into_iter().zip(hyphenated) {
+        assert_eq!(parsed(hyphenated), parsed(plain).replace("plain-name", "--wait"));
+    }
 }

@@ -166,6 +166,19 @@ mod tests {
     }
 
     #[test]
+    fn each_remedy_has_a_button_or_a_link() {
+        let schema = <outrider_api::Remedy as utoipa::PartialSchema>::schema();
+        let schema = serde_json::to_value(schema).expect("JSON");
+        let variants = schema["oneOf"].as_array().expect("an enum");
+        let actions = variants.iter().map(|it| it["properties"]["action"]["enum"][0].as_str());
+
+        let script = ASSETS["/assets/remedies.js"].text();
+        let entries = script.lines().filter_map(|line| line.split_once(": [\""));
+        let known = BTreeSet::from_iter(entries.map(|(action, _)| Some(action.trim())));
+        assert_eq!(known, BTreeSet::from_iter(actions));
+    }
+
+    #[test]
     fn each_link_into_the_manual_leads_to_a_page_and_a_place_on_it() {
         let mut links = BTreeSet::new();
         for (path, asset) in ASSETS.iter().filter(|(_, asset)| asset.media_type.contains("html")) {

@@ -5,40 +5,65 @@ use std::fmt;
 use axum::Json;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use outrider_api::general::{ErrorAnswer, ErrorDetails};
+use outrider_api as api;
 use outrider_proto::error_code::{self, ErrorClass, ErrorCode};
 use outrider_proto::status::detail;
 use tonic::{Code, Status};
 
 /// Why a call failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ApiError {
     pub(crate) status: StatusCode,
-    /// Stable error code. May be empty.
-    code: String,
-    /// The error, as one sentence.
-    message: String,
-    /// What to do about it. Empty if the message already says so.
-    hint: String,
+    /// Boxed, because each result of a call has the size of its error.
+    details: Box<api::ErrorDetails>,
     /// Seconds after which a retry makes sense.
     retry_after: Option<u64>,
+    transient: Option<Transient>,
 }
 
 pub(crate) type ApiResult<T> = Result<T, ApiError>;
 
-/// Marks an answer that failed because no leader answered. The request may then be answered from
-/// this member's state.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Leaderless;
+/// Marks a failure after which the command line asks again, perhaps another coordinator. Its status
+/// names the leader, and says whether the call may have taken effect.
+#[derive(Debug, Clone)]
+pub(crate) struct Transient(pub(crate) Status);
+
+impl Transient {
+    fn of(status: &Status) -> Option<Self> {
+        let transient = Self(status.clone());
+        let is_unavailable = status.code() == Code::Unavailable && detail(status).is_none();
+
+        (is_unavailable || transient.is_leaderless()).then_some(transient)
+    }
+
+    /// Whether another coordinator has to answer, or none can.
+    pub(crate) fn is_leaderless(&self) -> bool {
+        let codes = [error_code::NOT_LEADER.code, error_code::NO_LEADER.code];
+
+        detail(&self.0).is_some_and(|detail| codes.contains(&detail.code.as_str()))
+    }
+}
+
+impl PartialEq for Transient {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.details() == other.0.details()
+    }
+}
 
 impl ApiError {
     pub(crate) fn new(code: &ErrorCode, message: impl Into<String>) -> Self {
-        Self {
-            status: http_status(code),
-            code: code.code.to_owned(),
+        let details = api::ErrorDetails {
             message: message.into(),
             hint: code.remedy.to_owned(),
+            code: code.code.to_owned(),
+            ..api::ErrorDetails::default()
+        };
+
+        Self {
+            status: http_status(code),
+            details: details.into(),
             retry_after: None,
+            transient: None,
         }
     }
 
@@ -52,57 +77,65 @@ impl ApiError {
         Self { status, ..Self::bad_request(message) }
     }
 
-    /// Puts what was being done before the message.
-    pub(crate) fn during(self, what: &str) -> Self {
-        Self { message: format!("{what}: {}", self.message), ..self }
+    /// Replaces the advice.
+    pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
+        self.details.hint = hint.into();
+        self
     }
 
-    /// Replaces the advice.
-    pub(crate) fn hint(self, hint: impl Into<String>) -> Self {
-        Self { hint: hint.into(), ..self }
+    /// Names the key of the request that settles the error.
+    pub(crate) fn option(mut self, key: String) -> Self {
+        self.details.option = key;
+        self
     }
 
     pub(crate) fn retry_after(self, seconds: u64) -> Self {
         Self { retry_after: Some(seconds), ..self }
     }
 
-    /// Whether another coordinator has to answer, or none can.
-    pub(crate) fn is_leaderless(&self) -> bool {
-        [&error_code::NOT_LEADER, &error_code::NO_LEADER].iter().any(|c| c.code == self.code)
+    fn of_status(status: &Status) -> Self {
+        let known = detail(status)
+            .and_then(|detail| Some((error_code::find(&detail.code)?, detail.message)));
+        if let Some((code, message)) = known {
+            return Self::new(code, message);
+        }
+        // The message already says what is wrong with the request.
+        let objection = |http| Self::with_status(http, status.message()).hint("");
+        match status.code() {
+            Code::InvalidArgument => objection(StatusCode::BAD_REQUEST),
+            Code::FailedPrecondition => objection(StatusCode::CONFLICT),
+            Code::NotFound => objection(StatusCode::NOT_FOUND),
+            Code::Unavailable => Self {
+                status: StatusCode::SERVICE_UNAVAILABLE,
+                ..Self::new(&error_code::BUSY, status.message()).hint("")
+            },
+            _ => Self::new(&error_code::INTERNAL, status.message()),
+        }
     }
 }
 
 impl fmt::Display for ApiError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
+        f.write_str(&self.details.message)
     }
 }
 
 impl From<Status> for ApiError {
     fn from(status: Status) -> Self {
-        let known = detail(&status)
-            .and_then(|detail| Some((error_code::find(&detail.code)?, detail.message)));
-        if let Some((code, message)) = known {
-            return Self::new(code, message);
-        }
-        let failure = Self::bad_request(status.message());
-        match status.code() {
-            // The message already says what is wrong with the request.
-            Code::InvalidArgument => Self { hint: String::new(), ..failure },
-            Code::FailedPrecondition => {
-                Self { status: StatusCode::CONFLICT, hint: String::new(), ..failure }
-            }
-            Code::NotFound => {
-                Self { status: StatusCode::NOT_FOUND, hint: String::new(), ..failure }
-            }
-            Code::Unavailable => Self {
-                status: StatusCode::SERVICE_UNAVAILABLE,
-                hint: String::new(),
-                ..Self::new(&error_code::BUSY, status.message())
-            },
-            _ => Self::new(&error_code::INTERNAL, status.message()),
-        }
+        let mut error = Self { transient: Transient::of(&status), ..Self::of_status(&status) };
+
+        error.details.remedies = api::Advice::from(&status).remedies;
+        error.details.harm = harm(&status).unwrap_or_default();
+        error.option(api::settling_key(&status).unwrap_or_default())
     }
+}
+
+/// The message of a refused risk without the option that accepts it, which only a command has.
+fn harm(status: &Status) -> Option<String> {
+    let detail = detail(status)?;
+    let acceptance = format!("; {} accepts this", detail.option);
+
+    detail.message.strip_suffix(&acceptance).map(str::to_owned)
 }
 
 fn http_status(code: &ErrorCode) -> StatusCode {
@@ -137,18 +170,15 @@ fn http_status(code: &ErrorCode) -> StatusCode {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
+        let mut error = *self.details;
         // A message that names the command of the general advice has the specific advice.
-        let command = self.hint.split('`').nth(1);
-        let hint = if command.is_some_and(|c| self.message.contains(c)) { "" } else { &self.hint };
-        let error = ErrorDetails {
-            message: self.message.clone(),
-            hint: hint.to_owned(),
-            code: self.code.clone(),
-        };
-        let leaderless = self.is_leaderless();
-        let mut response = (self.status, Json(ErrorAnswer { error })).into_response();
-        if leaderless {
-            response.extensions_mut().insert(Leaderless);
+        if error.hint.split('`').nth(1).is_some_and(|command| error.message.contains(command)) {
+            error.hint.clear();
+        }
+
+        let mut response = (self.status, Json(api::ErrorAnswer { error })).into_response();
+        if let Some(transient) = self.transient {
+            response.extensions_mut().insert(transient);
         }
         if let Some(seconds) = self.retry_after {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
@@ -159,6 +189,7 @@ impl IntoResponse for ApiError {
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::risk::Risk;
     use outrider_proto::status::{not_leader, status};
 
     use super::*;
@@ -173,6 +204,22 @@ mod tests {
         assert_eq!(of(Status::failed_precondition("x")), 409);
         assert_eq!(of(Status::not_found("x")), 404);
         assert_eq!(of(Status::unknown("x")), 500);
-        assert!(ApiError::from(not_leader("")).is_leaderless());
+        assert!(Transient::of(&not_leader("")).is_some_and(|failure| failure.is_leaderless()));
+    }
+
+    #[test]
+    fn a_risk_names_its_harm_and_the_key_that_accepts_it() {
+        let risk = Risk::new("the lock lasts for years", "--long-lock");
+        let details = ApiError::from(Status::from(risk.refusal())).details;
+
+        assert_eq!([details.harm, details.option], ["the lock lasts for years", "long_lock"]);
+    }
+
+    #[test]
+    fn an_objection_keeps_its_remedies() {
+        let advice = api::advice!("run {}", api::Remedy::ConfirmClock);
+        let error = ApiError::from(advice.into_status(Status::failed_precondition));
+
+        assert_eq!(error.details.remedies, [api::Remedy::ConfirmClock]);
     }
 }

@@ -5,6 +5,7 @@
 //! session gets no layout, no ticket key and no order to remove anything. So such a leader cannot harm
 //! what the node holds.
 
+use outrider_api::{Remedy, advice};
 use outrider_state::State;
 
 use crate::alarm::{Alarm, AlarmCode};
@@ -108,12 +109,12 @@ fn unconfirmed_alarm(state: &State) -> Option<Alarm> {
              target points` lists the recovery points that only it has"
         )
     };
-    state.is_unconfirmed().then(|| Alarm::new(
-        AlarmCode::RecoveryUnconfirmed,
-        "fabric",
-        format!("{what}, and nothing is deleted until an operator has checked the result"),
-        "compare `outrider point list` with what you expect, then run `outrider fabric confirm-recovery`",
-    ))
+    let what = format!("{what}, and nothing is deleted until an operator has checked the result");
+    let next = advice!(
+        "compare `outrider point list` with what you expect, then run {}",
+        Remedy::ConfirmRecovery
+    );
+    state.is_unconfirmed().then(|| Alarm::new(AlarmCode::RecoveryUnconfirmed, "fabric", what, next))
 }
 
 /// The storage nodes that are not admitted, except those that an operator has removed since.

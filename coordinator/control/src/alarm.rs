@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_state::coordinators::notifications::alarm_key;
 
 /// Declares the codes once: the type, its text, and the list that the manual is checked against.
@@ -224,6 +224,8 @@ pub struct Alarm {
     pub what: String,
     /// What the operator should do next.
     pub next: String,
+    /// Those that `next` proposes.
+    pub remedies: Vec<api::Remedy>,
 }
 
 impl Alarm {
@@ -231,9 +233,16 @@ impl Alarm {
         code: AlarmCode,
         object: impl Into<String>,
         what: impl Into<String>,
-        next: impl Into<String>,
+        next: impl Into<api::Advice>,
     ) -> Self {
-        Self { code, object: object.into(), what: what.into(), next: next.into() }
+        let api::Advice { text: next, remedies } = next.into();
+
+        Self { code, object: object.into(), what: what.into(), next, remedies }
+    }
+
+    /// What the operator should do next, with its remedies.
+    pub fn advice(&self) -> api::Advice {
+        api::Advice { text: self.next.clone(), remedies: self.remedies.clone() }
     }
 
     /// Identifies the alarm while it lasts.
@@ -248,13 +257,14 @@ impl fmt::Display for Alarm {
     }
 }
 
-impl From<&Alarm> for rpc::Alarm {
+impl From<&Alarm> for api::Alarm {
     fn from(alarm: &Alarm) -> Self {
         Self {
             code: alarm.code.as_str().to_owned(),
             object: alarm.object.clone(),
             what: alarm.what.clone(),
             next: alarm.next.clone(),
+            remedies: alarm.remedies.clone(),
             acknowledged: None,
         }
     }

@@ -32,6 +32,7 @@ pub mod progress;
 pub mod protection;
 mod pruning;
 pub mod receipts;
+pub mod remedies;
 pub mod restores;
 mod retention;
 pub mod runs;

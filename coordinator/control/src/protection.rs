@@ -7,6 +7,7 @@
 //! long as the group's schedule allows.
 
 mod condition;
+pub mod damage;
 pub mod flaws;
 mod judge;
 pub mod losses;
@@ -22,6 +23,7 @@ use std::collections::BTreeMap;
 
 pub use condition::{Condition, Severity};
 use judge::ProtectionEvaluator;
+use outrider_api::Advice;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::workload::WorkloadKind;
 use outrider_state::State;
@@ -50,8 +52,10 @@ pub struct Protection {
     /// Why the VM is in this condition, as a clause that follows the VM's name. Empty for a
     /// VM that is protected.
     pub why: String,
+    /// The error of its last backup, if `why` ends with it.
+    pub failure: String,
     /// What the operator should do. May be empty.
-    pub next: String,
+    pub next: Advice,
     /// The alarm to raise, if an operator must act.
     pub alarm: Option<AlarmCode>,
     pub obligation: Obligation,
@@ -66,13 +70,16 @@ pub struct Protection {
 struct Finding {
     condition: Condition,
     why: String,
-    next: String,
+    failure: String,
+    next: Advice,
     alarm: Option<AlarmCode>,
 }
 
 impl Finding {
-    fn new(condition: Condition, why: impl Into<String>, next: impl Into<String>) -> Self {
-        Self { condition, why: why.into(), next: next.into(), alarm: None }
+    fn new(condition: Condition, why: impl Into<String>, next: impl Into<Advice>) -> Self {
+        let (why, next) = (why.into(), next.into());
+
+        Self { condition, why, failure: String::new(), next, alarm: None }
     }
 
     fn alarm(self, code: AlarmCode) -> Self {
@@ -86,10 +93,10 @@ impl Finding {
 
 impl Protection {
     /// All alarms about the VM, each with the cause and the remedy.
-    pub fn alarms(&self) -> impl Iterator<Item = (AlarmCode, &str, &str)> {
+    pub fn alarms(&self) -> impl Iterator<Item = (AlarmCode, &str, &Advice)> {
         let others = self.others.iter().map(|other| (other.alarm, &other.why, &other.next));
         let all = std::iter::once((self.alarm, &self.why, &self.next)).chain(others);
-        all.filter_map(|(code, why, next)| Some((code?, why.as_str(), next.as_str())))
+        all.filter_map(|(code, why, next)| Some((code?, why.as_str(), next)))
     }
 
     pub fn severity(&self) -> Severity {

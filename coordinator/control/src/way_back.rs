@@ -1,6 +1,7 @@
 //! Has the present state of a VM stored for the restore that discards it, and says how to go back
 //! (docs/internals/way-back.md). Pure.
 
+use outrider_api as api;
 use outrider_proto::error_code::{BACKUP_WINDOW_CLOSED, LOW_SPACE};
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId, VmGuid, VmKey, VmRole};
 use outrider_proto::model::HostFeature;
@@ -223,7 +224,7 @@ fn is_known_to_members(state: &State) -> bool {
 }
 
 /// How to undo a job. `None` if it has discarded no state, or if that point is gone.
-pub fn describe(state: &State, job: &Job, delete_delay_ms: u64) -> Option<rpc::WayBack> {
+pub fn describe(state: &State, job: &Job, delete_delay_ms: u64) -> Option<api::WayBack> {
     let Work::Restore(restore) = &job.work else { return None };
     job.way_back_job?;
 
@@ -241,9 +242,10 @@ pub fn describe(state: &State, job: &Job, delete_delay_ms: u64) -> Option<rpc::W
     let start = if starts_vm(restore) { " --power-on" } else { "" };
 
     let since_ms = point.way_back.filter(|_| state.hold_of(&id).is_none()).map(|it| it.since_ms);
-    Some(rpc::WayBack {
+    Some(api::WayBack {
         point_id: id.to_string(),
         command: format!("{command}{start}"),
+        power_on: starts_vm(restore),
         kept_until_unix_ms: since_ms.map_or(0, |ms| ms.saturating_add(delete_delay_ms)),
         replaces: replaces.map(|guid| guid.to_string()).unwrap_or_default(),
         earlier_point_ids: points.iter().map(|point| point.id.to_string()).collect(),

@@ -33,7 +33,7 @@ pub(crate) async fn run(leader: &Leader) {
         }
         update_protection_gauges(leader);
         let (began, ended) = log.update(active);
-        for Alarm { code, object, what, next } in began {
+        for Alarm { code, object, what, next, .. } in began {
             tracing::warn!(alarm = code.as_str(), object, what, next, "alarm");
         }
         for alarm in ended {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use outrider_control::remedies::mount_disk;
 use outrider_control::sessions::Claimant;
 use outrider_control::state_backups::Objection;
 use outrider_process::runtime::tasks::TaskSpawner;
@@ -13,7 +14,7 @@ use outrider_proto::rpc::storage_up::What;
 use outrider_proto::status::status;
 use outrider_proto::{error_code, rpc};
 use outrider_raft::caller;
-use outrider_state::storage::disks::{DiskEvent, found_empty, mount_remedy};
+use outrider_state::storage::disks::{DiskEvent, found_empty};
 use outrider_state::{Change, Outcome, Refusal};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -85,7 +86,7 @@ impl StorageService {
             leader.propose(change).await.map_err(|error| proposal(leader, error))?;
         }
         if awaits_disk() {
-            let message = format!("{}; {}", found_empty(node), mount_remedy(node));
+            let message = format!("{}; {}", found_empty(node), mount_disk(node).text);
             return Err(status(&error_code::STORAGE_EMPTY, message));
         }
         Ok(())

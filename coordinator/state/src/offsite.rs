@@ -262,7 +262,7 @@ impl OffsiteState {
     }
 
     /// The quoted labels of the rotated disks that have any of these points.
-    pub(crate) fn disks_with(&self, points: &[PointId]) -> Vec<String> {
+    pub fn disks_with(&self, points: &[PointId]) -> Vec<String> {
         let mut labels = BTreeSet::new();
         for target in self.targets.values().filter(|target| target.settings.has_disks()) {
             let copies = points.iter().flat_map(|id| target.copies_of(*id));

@@ -6,17 +6,30 @@ use utoipa::ToSchema;
 use crate::call::{NotJson, calls};
 
 calls! {
-    general::event_calls;
+    event_calls;
 
     /// server-sent events: `job` with a job that changed, `changed` with what to reload, `current` each second while the leader has a quorum
-    subscribe: GET "/events" () -> NotJson, Viewer, any_member, grpc(&["Operator.WatchJobs"]);
+    subscribe: GET "/events" () -> NotJson, Viewer, any_member;
 }
 
 calls! {
-    general::openapi_calls;
+    openapi_calls;
 
     /// the OpenAPI document of this API
     openapi: GET "/openapi.json" () -> NotJson, Anybody;
+}
+
+/// The header of an answer on the gRPC port that names the coordinator's release.
+pub const RELEASE_HEADER: &str = "x-outrider-release";
+
+/// The number of rows of a page, unless the query has a `limit`.
+pub const DEFAULT_PAGE_SIZE: usize = 100;
+pub const MAX_PAGE_SIZE: usize = 1_000;
+
+/// The number of rows for the parameter `limit`.
+#[must_use]
+pub fn page_size(limit: usize) -> usize {
+    if limit == 0 { DEFAULT_PAGE_SIZE } else { limit.min(MAX_PAGE_SIZE) }
 }
 
 /// The answer to a call that failed.
@@ -25,7 +38,7 @@ pub struct ErrorAnswer {
     pub error: ErrorDetails,
 }
 
-#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ErrorDetails {
     /// What happened, and why.
     pub message: String,
@@ -33,10 +46,20 @@ pub struct ErrorDetails {
     pub hint: String,
     /// A stable code such as `OUT-C-0005`; `docs/reference/errors.md` lists them.
     pub code: String,
+    /// The actions that `message` proposes.
+    #[serde(default)]
+    pub remedies: Vec<crate::Remedy>,
+    /// The key of the request whose value is invalid, or that accepts a risk, such as `long_lock`.
+    /// Empty if no single key settles the error.
+    #[serde(default)]
+    pub option: String,
+    /// What the request would do, if `option` accepts that; otherwise empty.
+    #[serde(default)]
+    pub harm: String,
 }
 
 /// The empty object.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Empty {}
 
@@ -51,7 +74,7 @@ pub enum ListFormat {
 }
 
 /// The names by which lists can be filtered.
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ListFilters {
     pub groups: Vec<String>,
     pub hosts: Vec<String>,

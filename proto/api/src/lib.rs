@@ -1,42 +1,78 @@
 //! The operator's API: every call, object, request and answer, declared once.
 //!
-//! The HTTP API reads and writes these types, its OpenAPI document is derived from them, and
-//! `outrider --json` prints them. Field names are JSON keys: they are added, never renamed or removed.
+//! The coordinator's operations take and return these types, the OpenAPI document is derived from
+//! them, and `outrider --json` prints them. They share one namespace, as they do in that document.
+//! Field names are JSON keys: they are added, never renamed or removed.
 //! Settings that are also stored or are flags are in `outrider_settings`.
 //!
 //! Doc comments become descriptions in the OpenAPI document.
 
 #![allow(missing_docs, reason = "a field is documented only if its name does not say everything")]
 
-pub mod access;
-pub mod alerts;
+mod access;
+mod advice;
+mod alerts;
 pub mod call;
-pub mod confirmations;
-pub mod coordinators;
-pub mod copy_loss;
-pub mod enrolment;
-pub mod files;
-pub mod general;
-pub mod groups;
-pub mod grpc;
-pub mod inventory;
-pub mod jobs;
-pub mod layout;
-pub mod points;
-pub mod recovery;
-pub mod reports;
-pub mod restores;
-pub mod retention;
-pub mod rollbacks;
-pub mod runs;
-pub mod settings;
-pub mod setup;
-pub mod standbys;
-pub mod status;
-pub mod storage;
-pub mod targets;
+mod confirmations;
+mod coordinators;
+mod copy_loss;
+mod encoded;
+mod enrolment;
+mod files;
+mod general;
+mod groups;
+mod hosts;
+mod jobs;
+mod layout;
+mod point_access;
+mod points;
+mod recovery;
+mod remedies;
+mod reports;
+mod restores;
+mod retention;
+mod rollbacks;
+mod runs;
+mod settings;
+mod setup;
+mod standbys;
+mod status;
+mod storage;
+mod targets;
 pub mod text;
-pub mod verification;
+mod verification;
 mod view;
+mod vms;
 
+pub use access::*;
+pub use advice::*;
+pub use alerts::*;
+pub use confirmations::*;
+pub use coordinators::*;
+pub use copy_loss::*;
+pub use encoded::*;
+pub use enrolment::*;
+pub use files::*;
+pub use general::*;
+pub use groups::*;
+pub use hosts::*;
+pub use jobs::*;
+pub use layout::*;
+pub use point_access::*;
+pub use points::*;
+pub use recovery::*;
+pub use remedies::*;
+pub use reports::*;
+pub use restores::*;
+pub use retention::*;
+pub use rollbacks::*;
+pub use runs::*;
+pub use settings::*;
+pub use setup::*;
+pub use standbys::*;
+pub use status::*;
+pub use storage::*;
+pub use targets::*;
+pub use verification::*;
 pub use view::list;
+pub use vms::*;

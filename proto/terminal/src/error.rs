@@ -13,8 +13,11 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use outrider_proto::error_code::{self, ErrorClass, ErrorCode};
-use outrider_proto::{rpc, status};
+use outrider_proto::rpc::ErrorDetail;
+use outrider_proto::status;
+use prost::Message as _;
 use serde::Serialize;
+use serde_json::Value;
 use tonic::Status;
 
 /// The exit code. Code 2 (wrong usage) comes from clap and from [`CommandError::usage`].
@@ -69,6 +72,7 @@ pub struct ErrorReport<'a> {
     because: &'a [String],
     hint: Option<&'a str>,
     code: Option<&'a str>,
+    remedies: &'a [Value],
 }
 
 /// A failure to report to the operator. `?` converts any error into one.
@@ -78,13 +82,22 @@ pub struct CommandError {
     because: Vec<String>,
     hint: Option<String>,
     code: Option<String>,
+    /// The actions that a coordinator proposes, as its API has them.
+    remedies: Box<[Value]>,
     exit: Exit,
 }
 
 impl CommandError {
     /// A failure described by one sentence.
     pub fn new(what: impl Into<String>) -> Self {
-        Self { what: what.into(), because: vec![], hint: None, code: None, exit: Exit::Failed }
+        Self {
+            what: what.into(),
+            because: vec![],
+            hint: None,
+            code: None,
+            remedies: Box::default(),
+            exit: Exit::Failed,
+        }
     }
 
     /// Invalid usage that clap does not detect.
@@ -141,8 +154,9 @@ impl CommandError {
 
     /// The error as it appears in `--json` output.
     pub fn report(&self) -> ErrorReport<'_> {
-        let (hint, code) = (self.hint.as_deref(), self.code());
-        ErrorReport { message: &self.what, because: &self.because, hint, code }
+        let Self { what: message, because, remedies, .. } = self;
+
+        ErrorReport { message, because, hint: self.hint.as_deref(), code: self.code(), remedies }
     }
 
     /// Prints the error and returns the exit code. With `json`, the single object on standard output
@@ -200,23 +214,10 @@ impl CommandError {
         })
     }
 
-    /// Reports a job that has not succeeded.
-    pub fn of_job(job: &rpc::Job) -> Self {
-        let kind = if job.job_type() == rpc::JobType::Rollback { "rollback" } else { &job.kind };
-        let failure = Self::new(format!("the {kind} of {:?} ended as {}", job.vm_name, job.state));
-        let failure = if job.reason.is_empty() { failure } else { failure.because(&job.reason) };
-        // The hypervisor's refusals share this code, whose remedy is about backups.
-        let is_refusal = job.error_code == error_code::CHECKPOINT_FAILED.code;
-        let failure = match is_refusal && job.kind == "restore" {
-            true => failure.hint(format!("`outrider job show {}` has the details.", job.job_id)),
-            false => failure,
-        };
-        if job.error_code.is_empty() { failure } else { failure.with_code(&job.error_code) }
-    }
-
     fn of_status(status: &Status) -> Self {
         if let Some(detail) = status::detail(status) {
-            return Self::new(detail.message).with_code(&detail.code);
+            let hint = Some(detail.hint).filter(|hint| !hint.is_empty());
+            return Self { hint, ..Self::new(detail.message) }.with_code(&detail.code);
         }
         let failure = Self::new(match status.message() {
             "" => format!("the coordinator answered {:?} without a message", status.code()),
@@ -258,6 +259,13 @@ impl CommandError {
     }
 }
 
+/// Also a status without a code may have remedies.
+fn remedies_of(status: &Status) -> Box<[Value]> {
+    let detail = ErrorDetail::decode(status.details()).unwrap_or_default();
+
+    serde_json::from_str(&detail.remedies).unwrap_or_default()
+}
+
 fn exit_of(code: &ErrorCode) -> Exit {
     if code.class == ErrorClass::Refused { Exit::Refused } else { Exit::Failed }
 }
@@ -280,7 +288,7 @@ impl<E: Error + 'static> From<E> for CommandError {
     fn from(error: E) -> Self {
         let error: &(dyn Error + 'static) = &error;
         if let Some(status) = error.downcast_ref::<Status>() {
-            return Self::of_status(status);
+            return Self { remedies: remedies_of(status), ..Self::of_status(status) };
         }
         let mut failure = sources(Self::new(error.to_string()), error.source());
         // The deepest Outrider error that carries a code determines the code.
@@ -339,6 +347,15 @@ mod tests {
         let unreachable = CommandError::from(Status::unavailable(layers));
         assert_eq!(unreachable.exit(), Exit::Failed);
         assert!(unreachable.to_string().contains("because: tcp connect error: refused"));
+    }
+
+    #[test]
+    fn the_json_of_a_status_has_its_remedies() {
+        let remedies = serde_json::json!([{"action": "cancel_job", "job": "7"}]);
+        let detail = ErrorDetail { remedies: remedies.to_string(), ..ErrorDetail::default() };
+        let failure = CommandError::from(status::detailed(&error_code::BUSY, detail));
+
+        assert_eq!(serde_json::to_value(failure.report()).unwrap()["remedies"], remedies);
     }
 
     #[test]

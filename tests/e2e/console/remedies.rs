@@ -1,18 +1,18 @@
-//! The buttons that stand for the commands in hints.
+//! The buttons that stand for remedies, and the names that stand for options.
 
 use std::collections::BTreeSet;
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api::BackupKind;
 use outrider_tests::browser::{self, Browser};
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::browser::{is_open_to_all, picture};
 use super::daily_work::{administrator, await_condition};
 
-/// What the button of a command does.
+/// What the button of a remedy does.
 #[derive(Clone, Copy)]
 enum Reaction {
     /// It leads to a page.
@@ -24,42 +24,41 @@ enum Reaction {
 }
 use Reaction::{Asks, Link, Says};
 
-/// The first words of a command, its arguments, and the reaction. `POINT` is a held point of `web`.
-const COMMANDS: &[(&str, &str, Reaction)] = &[
-    ("job show", "1", Link),
-    ("job cancel", "1", Link),
-    ("job list", "", Link),
-    ("instant discard", "1", Link),
-    ("restore", "--vm web", Link),
-    ("storage", "list", Link),
-    ("host", "list", Link),
-    ("notification", "list", Link),
-    ("standby failover", "--vm web", Link),
-    ("standby", "list", Link),
-    ("target", "list", Link),
-    ("rollback", "--vm web", Asks("web")),
-    ("verify boot", "--vm web", Asks("Test restore")),
-    ("verify restore", "--vm web", Asks("Test restore")),
-    ("verify content", "--vm web", Asks("Verify")),
-    ("verify presence", "--vm web", Asks("Verify")),
-    ("group edit", "short --remove-vm web", Asks("no longer a member of group \"short\"")),
-    ("group edit", "short --only-for web --accept-incomplete", Asks("cannot be restored")),
-    ("group retention accept", "short", Asks("web loses 2 recovery points")),
-    ("point release", "POINT", Asks("The hold on the recovery point of VM \"web\"")),
-    ("vm clear-change", "web", Asks("Retention applies again")),
-    ("vm forget", "old", Asks("old")),
-    ("vm inherit", "new --from old", Says("OUT-C-007")),
-    ("vm settle", "old", Asks("the deleted VM \"old\" may have left files")),
-    ("vm confirm-guardians", "web", Says("has found a virtual TPM")),
-    ("fabric confirm-clock", "", Asks("retention resumes")),
-    ("fabric confirm-recovery", "", Asks("the catalogue is complete with")),
-    ("storage gc confirm", "", Asks("erased data is gone")),
-    ("storage accept-empty", "s1", Asks("No other storage node has 100% of the backup data")),
-    ("target confirm-stop", "nas", Asks("get no copy on target \"nas\": web")),
-    ("group resume", "short", Says("The schedule continues.")),
-    ("vm resume", "web", Says("The schedule continues.")),
-    ("backup run", "--vm new", Says("The backup has started.")),
-    ("verify source", "--vm other", Says("The backup has started.")),
+/// An action, its arguments, and the reaction. `POINT` is a held point of `web`.
+const REMEDIES: &[(&str, &str, Reaction)] = &[
+    ("show_job", "job=1", Link),
+    ("cancel_job", "job=1", Link),
+    ("list_jobs", "", Link),
+    ("list_hosts", "", Link),
+    ("list_standbys", "", Link),
+    ("list_storage_nodes", "", Link),
+    ("list_targets", "", Link),
+    ("restore", "vm=web", Link),
+    ("edit_group", "group=short setting=schedule", Link),
+    ("operate_standby", "vm=web operation=undo", Link),
+    ("verify", "vm=web level=boot", Asks("Test restore")),
+    ("verify", "vm=web level=restore", Asks("Test restore")),
+    ("verify", "vm=web level=content", Asks("Verify")),
+    ("verify", "vm=web level=presence", Asks("Verify")),
+    ("add_to_group", "vm=other", Asks("Group")),
+    ("leave_group", "group=short vm=web", Asks("no longer a member of group \"short\"")),
+    ("accept_incomplete", "group=short vm=web", Asks("cannot be restored")),
+    ("accept_retention", "group=short", Asks("web loses 2 recovery points")),
+    ("release_point", "point=POINT", Asks("The hold on the recovery point of VM \"web\"")),
+    ("clear_change", "vm=web", Asks("Retention applies again")),
+    ("forget_vm", "vm=old", Asks("old")),
+    ("inherit_history", "vm=new from=old", Says("OUT-C-007")),
+    ("settle_cleanup", "vm=old", Asks("the deleted VM \"old\" may have left files")),
+    ("confirm_guardians", "vm=web", Says("has found a virtual TPM")),
+    ("confirm_clock", "", Asks("retention resumes")),
+    ("confirm_recovery", "", Asks("the catalogue is complete with")),
+    ("confirm_garbage_collection", "", Asks("erased data is gone")),
+    ("accept_empty_node", "node=s1", Asks("No other storage node has 100% of the backup data")),
+    ("confirm_copy_stop", "target=nas", Asks("get no copy on target \"nas\": web")),
+    ("resume_group", "group=short", Says("The schedule continues.")),
+    ("resume_vm", "vm=web", Says("The schedule continues.")),
+    ("back_up", "vm=new", Says("The backup has started.")),
+    ("check_consistency", "vm=other", Says("The backup has started.")),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -73,16 +72,82 @@ async fn each_remedy_that_asks_says_what_will_happen() {
     browser.visit("password");
     browser.shows("Help").await;
 
-    let known = "return import('/assets/remedies.js').then((module) => module.REMEDIES)";
-    let known = browser.script(&format!("{known}.then((all) => all.map(([words]) => words))"));
-    let known: BTreeSet<String> = serde_json::from_value(known.expect("a list")).expect("words");
-    assert_eq!(known, COMMANDS.iter().map(|(words, ..)| (*words).to_owned()).collect());
+    let script = "return import('/assets/remedies.js').then((it) => Object.keys(it.REMEDIES))";
+    let known: BTreeSet<String> =
+        serde_json::from_value(browser.script(script).expect("a list")).expect("actions");
+    assert_eq!(known, REMEDIES.iter().map(|(action, ..)| (*action).to_owned()).collect());
 
-    for (words, arguments, reaction) in COMMANDS {
-        let command = format!("outrider {words} {}", arguments.replace("POINT", &held_point));
-        check_remedy(&browser, command.trim(), *reaction).await;
+    for (action, arguments, reaction) in REMEDIES {
+        let remedy = remedy(action, &arguments.replace("POINT", &held_point));
+        check_remedy(&browser, &remedy, *reaction).await;
     }
     assert_eq!(fabric.operator.points("web").await.len(), 6, "a preview deletes nothing");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_in_the_name_of_a_vm_does_not_become_a_button() {
+    const NAME: &str = "x` `outrider group edit lab --vm dc01` `";
+    if !browser::is_there() {
+        return;
+    }
+    let mut fabric = Fabric::start(Plan::default()).await;
+    for name in ["dc01", NAME] {
+        fabric.vm(name, "alpha", 4 * MIB).await;
+    }
+    done(&fabric, &["group", "create", "lab", "--match", "lab*"]);
+    let browser = administrator(&mut fabric, 1280, 900).await;
+
+    let key = fabric.operator.vm(NAME).await.expect("known").vm;
+    browser.visit(&format!("vms/{}", key.replace('/', "%2F")));
+    browser.shows("is in no protection group").await;
+
+    let script = "return [...document.querySelectorAll('.problem .buttons > *')]\
+                  .map((it) => it.textContent)";
+    assert_eq!(browser.script(script), Ok(json!([format!("Add to a group: {NAME}")])));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_names_the_controls_of_the_console_instead_of_options() {
+    if !browser::is_there() {
+        return;
+    }
+    let mut fabric = Fabric::start(Plan::default()).await;
+    let browser = administrator(&mut fabric, 1280, 900).await;
+    browser.visit("restore");
+    browser.shows("Start them afterwards").await;
+
+    for (message, shown) in [
+        ("leave out --power-on", "leave out Start them afterwards"),
+        (
+            "choose another --name",
+            "choose another Names of the new VMs (* is the name of the original)",
+        ),
+        (
+            "turn it off with --stop-at-end=false",
+            "turn it off with Stop backups when the window closes",
+        ),
+        ("use `--planned`", "use Planned failover"),
+        ("add --kit FILE", "add --kit of the command line"),
+        ("VM \"a --force\" is off", "VM \"a --force\" is off"),
+    ] {
+        let script = format!(
+            "return import('/assets/parts.js')\
+             .then((it) => it.problem({{ what: {} }}).textContent)",
+            json!(message)
+        );
+        assert_eq!(browser.script(&script), Ok(json!(shown)));
+    }
+}
+
+fn remedy(action: &str, arguments: &str) -> Value {
+    let mut remedy = json!({ "action": action });
+    for (key, value) in arguments.split(' ').filter_map(|argument| argument.split_once('=')) {
+        remedy[key] = match key {
+            "vm" | "from" => json!({ "id": value, "name": value }),
+            _ => json!(value),
+        };
+    }
+    remedy
 }
 
 /// Moves `web` to a group that keeps only three of its six points, and has no off-site copies.
@@ -112,36 +177,35 @@ async fn prepare_troubles(fabric: &Fabric) -> String {
     held_point
 }
 
-async fn check_remedy(browser: &Browser, command: &str, reaction: Reaction) {
-    let hint = json!(format!("run `{command}`"));
+async fn check_remedy(browser: &Browser, remedy: &Value, reaction: Reaction) {
+    let action = remedy["action"].as_str().expect("an action");
     let show_button = format!(
         "return import('/assets/remedies.js').then((module) => {{ \
-            const [button] = module.remedies({hint}); \
+            const [button] = module.remedyButtons([{remedy}]); \
             document.getElementById('remedy')?.remove(); \
             document.getElementById('said').replaceChildren(); \
             document.querySelector('nav').prepend(Object.assign(button, {{ id: 'remedy' }})); \
             return button.tagName; }})"
     );
-    let tag = browser.script(&show_button).expect(command);
+    let tag = browser.script(&show_button).expect(action);
 
     let (selector, wanted) = match reaction {
-        Link => return assert_eq!(tag, "A", "{command}"),
+        Link => return assert_eq!(tag, "A", "{remedy}"),
         Asks(text) => ("dialog", text),
         Says(text) => ("#said", text),
     };
     browser.click("//*[@id='remedy']").await;
-    let text = eventually(&format!("{command} shows {wanted:?}"), async || {
+    eventually(&format!("{remedy} shows {wanted:?}"), async || {
         let text =
             browser.script(&format!("return document.querySelector('{selector}')?.innerText"))?;
-        let text = text.as_str().unwrap_or_default().to_owned();
-        if text.contains(wanted) { Ok(text) } else { Err(browser.text()) }
+        let text = text.as_str().unwrap_or_default();
+        if text.contains(wanted) { Ok(()) } else { Err(browser.text()) }
     })
     .await;
 
     if matches!(reaction, Asks(_)) {
-        assert!(!text.contains(command), "{text}");
-        is_open_to_all(browser, command);
-        picture(browser, &command.replace(' ', "_"));
+        is_open_to_all(browser, action);
+        picture(browser, action);
         let close = "document.querySelector('dialog').dispatchEvent(new Event('cancel'))";
         browser.script(close).expect("a dialog");
     }

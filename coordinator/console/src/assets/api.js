@@ -15,9 +15,9 @@ let reading = {};
 
 /** A call that was refused or got no answer; `message` and `hint` are for the person. */
 export class Failure extends Error {
-  constructor(status, { message, hint = "", code = "" }) {
+  constructor(status, /** @type {Partial<Api.ErrorDetails>} */ { message, hint = "", code = "", remedies = [], option = "", harm = "" }) {
     super(message);
-    Object.assign(this, { status, hint, code });
+    Object.assign(this, { status, hint, code, remedies, option, harm });
   }
 }
 

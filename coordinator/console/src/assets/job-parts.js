@@ -92,7 +92,7 @@ export function jobProgress(/** @type {Api.Job} */ job) {
 /** Why a job failed, what to do, and the code of its error. The other options are those of `problem`. */
 export function jobFailure(/** @type {Api.Job} */ job, options = {}) {
   const { what, next } = causeAndRemedy(job.reason);
-  return problem({ what, next: next || job.error_remedy, code: job.error_code, ...options });
+  return problem({ what, next: next || job.error_remedy, code: job.error_code, remedies: job.remedies, ...options });
 }
 
 /** Why a job waits or failed, or what it warns of; else its progress. */

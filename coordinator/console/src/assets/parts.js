@@ -4,11 +4,13 @@ import { ask } from "./api.js";
 import { h } from "./dom.js";
 import { bytes, exact, moment, relative } from "./format.js";
 import { errorCodeLink, helpLink, manualLink } from "./manual.js";
-import { remedies } from "./remedies.js";
+import { controlLabel, optionName } from "./options.js";
+import { remedyButtons } from "./remedies.js";
 import { frame } from "./routes.js";
 import { t, word } from "./texts.js";
 
 const MAX_POINT_OPTIONS = 100;
+const BAD_REQUEST = "OUT-C-0065";
 /** The test restores whose screenshots could not be fetched. */
 const missingScreenshots = new Set();
 
@@ -35,12 +37,13 @@ export function severity({ condition_severity: level = undefined }) {
 /** A command between backquotes, or an id with the word that says what it names. */
 const MARKUP = /`([^`]*)`|(\b(?:job|VM) )?((?:[\w.-]+\/)?[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})(?![\w./\\-]*[\w/\\])/g;
 
-/** A page of the manual, an error code, or an option that is a field in the console. */
-const REFERENCE = /(docs\/(?:concepts|guides|operations|reference)\/[\w-]+\.md(?:#[\w-]+)?|OUT-[A-Z]-\d{4}|--ca-file)/;
+/** A name in quotes, a page of the manual, an error code, or an option with any placeholder for its value. */
+const REFERENCE = /("(?:[^"\\]|\\.)*"|docs\/(?:concepts|guides|operations|reference)\/[\w-]+\.md(?:#[\w-]+)?|OUT-[A-Z]-\d{4}|(?<![^\s(])--[a-z][a-z-]*(?:=false| [A-Z]{3,}\b)?)/;
 
 function withReferences(text) {
   const reference = (found) => {
-    if (found === "--ca-file") return h("em", null, t("privateCa"));
+    if (found.startsWith('"')) return found;
+    if (found.startsWith("--")) return optionName(found.slice(2).split(/[= ]/)[0]);
     if (found.startsWith("OUT-")) return errorCodeLink(found);
     const place = found.slice("docs/".length).replace(".md", "");
     return manualLink(place, t("manualPage", { page: place.split(/[/#]/)[1] }));
@@ -48,7 +51,7 @@ function withReferences(text) {
   return text.split(REFERENCE).map((part, n) => (n % 2 ? reference(part) : part));
 }
 
-/** A sentence of the coordinator. Its ids are short, and jobs, VMs and the manual are links. Other content stays as it is. */
+/** A sentence of the coordinator. Its ids are short, its options have the console's names, and jobs, VMs and the manual are links. Other content stays as it is. */
 export function prose(text) {
   if (typeof text !== "string") return text;
   const parts = [];
@@ -57,7 +60,8 @@ export function prose(text) {
     // An id in a path or a name is part of that.
     if (named && !noun && /[^\s(]/.test(text[index - 1] ?? " ")) continue;
     const href = noun && `#/${noun === "VM " ? "vms" : "jobs"}/${encodeURIComponent(named)}`;
-    parts.push(withReferences(text.slice(end, index)), noun, !named ? h("code", null, command) : href ? h("a", { href, title: named }, shortId(named)) : id(named));
+    const code = () => (command.startsWith("--") ? withReferences(command) : h("code", null, command));
+    parts.push(withReferences(text.slice(end, index)), noun, !named ? code() : href ? h("a", { href, title: named }, shortId(named)) : id(named));
     end = index + whole.length;
   }
   return [...parts, withReferences(text.slice(end))];
@@ -125,11 +129,6 @@ export function pointSelect(/** @type {Api.RecoveryPoint[]} */ points, chosen) {
   const text = (point) => [moment(point.taken_unix_ms), relative(point.taken_unix_ms), shortId(point.point_id), point.way_back_of && t("wayBack"), point.change_warning && t("mayBeEncrypted"), point.damage && (point.damage_unconfirmed ? t("unreadable") : t("damaged")), point.suspicion && t("suspect")].filter(Boolean).join(" · ");
   const listed = points.filter((point, n) => n < MAX_POINT_OPTIONS || point.point_id === chosen);
   return h("select", { name: "point", "aria-label": t("pointToUse") }, listed.map((point) => h("option", { value: point.point_id, selected: point.point_id === chosen }, text(point))));
-}
-
-/** The label of a control, with the option by which the messages of the coordinator name it. */
-export function optionLabel(text, flag) {
-  return [text, " ", h("code", { class: "whole" }, flag)];
 }
 
 const IDE_CONTROLLER = "83F8638B-8DCA-4152-9EDA-2CA8B33039B4";
@@ -232,9 +231,9 @@ export function say(what) {
 
 /**
  * What is wrong, and what to do (`next`). Nothing is cut off, but the `details` fold out.
- * `actions` are the buttons beside it; by default those for the commands that it proposes.
+ * `actions` are the buttons beside it; by default those for the `remedies`.
  */
-export function problem({ level = null, what, next = "", details = "", code = "", actions = remedies(`${what} ${next} ${details}`) }) {
+export function problem({ level = null, what, next = "", details = "", code = "", remedies = [], actions = /** @type {unknown} */ (remedyButtons(remedies)) }) {
   const unfold = ({ currentTarget: button }) => button.setAttribute("aria-expanded", button.getAttribute("aria-expanded") !== "true");
   return h(
     "div",
@@ -258,11 +257,13 @@ export function causeAndRemedy(message) {
 }
 
 /** Why a VM is not protected, with the remedies and further `buttons`. A failed backup begins with its cause. */
-export function vmProblem(/** @type {Api.Vm} */ { vm, condition: state, condition_why: why, condition_next: next, actions: offered }, buttons = null) {
-  const [, failed, message] = why.match(/^(failed to be backed up .*?): (.*)$/s) ?? [];
-  const actions = [...remedies(next), failed && state === "failing" && offered.includes("back_up") && backUp(vm), ...[buttons].flat()].filter(Boolean);
+export function vmProblem(/** @type {Api.Vm} */ { vm, name, condition_why: why, condition_failure: cause, condition_next: next, remedies = [], actions: offered }, buttons = null) {
+  /** @type {Api.Remedy[]} */
+  const retry = cause && offered.includes("back_up") ? [{ action: "back_up", vm: { id: vm, name, by_name: false } }] : [];
+  const actions = [...remedyButtons([...remedies, ...retry]), ...[buttons].flat()].filter(Boolean);
   const once = [...new Map(actions.map((button) => [button.textContent, button])).values()];
-  return problem({ ...(failed ? causeAndRemedy(message) : { what: why }), details: [failed, next].filter(Boolean).join("; "), actions: once });
+  const failed = cause && why.slice(0, -`: ${cause}`.length);
+  return problem({ ...(cause ? causeAndRemedy(cause) : { what: why }), details: [failed, next].filter(Boolean).join("; "), actions: once });
 }
 
 /** Says that a VM has changed unusually, and which recovery point is held. `more` are the other options of `problem`. */
@@ -272,8 +273,9 @@ export function unusualChange(/** @type {Api.UnusualChange} */ { excess_bytes: e
 
 /** A call that failed. */
 export function failure(error) {
-  const what = error.message;
-  return h("div", { role: "alert" }, problem({ level: "bad", what, next: error.hint, code: error.code }));
+  const label = error.code === BAD_REQUEST && error.option && (controlLabel(error.option) ?? error.option);
+  const texts = label ? { what: t("invalidNumber", { label }) } : { what: error.message, next: error.hint, code: error.code };
+  return h("div", { role: "alert" }, problem({ level: "bad", ...texts, remedies: error.remedies }));
 }
 
 /** Links to the views of one page, each as its text, its address, and whether it is open. */

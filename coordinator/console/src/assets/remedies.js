@@ -1,4 +1,4 @@
-// The coordinator's hints propose commands. Those that the console can carry out become buttons.
+// The buttons for the `remedies` of errors, alarms, conditions, jobs and plans. No button is made from a text.
 
 import { ask } from "./api.js";
 import { changeGroup, previewGroupLoss, previewLoss } from "./copy-loss.js";
@@ -13,8 +13,13 @@ function link(text, href) {
   return h("a", { class: "button", href }, text);
 }
 
+/** The text of a button that changes an object. */
+function about(text, name) {
+  return t("remedy.about", { text, name });
+}
+
 function button(text, run, done = t("remedy.done")) {
-  return action(text, () => run().finally(frame.reload), { done });
+  return action(text, () => run().finally(frame.reload), { done, kind: "remedy" });
 }
 
 /** Asks first, with the coordinator's preview of the `request`, and any further `warnings`. */
@@ -23,13 +28,13 @@ function confirmed(text, /** @type {Api.ConfirmationRequest} */ request, submit,
 }
 
 /** A function of vm-actions.js, which is fetched when it is needed. */
-function vmAction(text, name, ...values) {
-  return action(text, async () => (await import("./vm-actions.js"))[name](...values));
+function vmAction(text, /** @type {Api.RemedyVm} */ vm, name, ...values) {
+  return action(about(text, vm.name), async () => (await import("./vm-actions.js"))[name](...values), { kind: "remedy" });
 }
 
 /** Opens the plan of an unplanned failover. */
-export function failOver(vm, kind = "") {
-  return action(t("failOver"), async () => (await import("./pages/standbys.js")).failOver(vm).finally(frame.reload), { kind });
+export function failOver(vm, kind = "", text = t("failOver")) {
+  return action(text, async () => (await import("./pages/standbys.js")).failOver(vm).finally(frame.reload), { kind });
 }
 
 /** Opens the dialog of a rollback. `point` is an id, or a function that gives one. */
@@ -44,73 +49,85 @@ export function mayRollBack(/** @type {Api.Vm} */ vm) {
 }
 
 /**
- * The first words of a command, the least role, and its button. That gets the command's arguments as `names`, the first as `name`,
- * and its flags by their names. It may give null.
+ * For each action, the least role and its button. That may be null.
+ * @type {{ [Action in Api.Remedy["action"]]: [role: string, button: (remedy: Extract<Api.Remedy, { action: Action }>) => Element] }}
  */
-/** @type {[words: string, role: string, button: (command: any) => Element][]} */
-export const REMEDIES = [
-  ["job show", "viewer", ({ name }) => name && link(t("remedy.showJob"), `#/jobs/${path(name)}`)],
-  ["job cancel", "viewer", ({ name }) => link(t("remedy.showJob"), name ? `#/jobs/${path(name)}` : "#/jobs?state=running")],
-  ["job list", "viewer", () => link(t("jobs"), "#/jobs")],
-  ["instant discard", "viewer", ({ name }) => name && link(t("remedy.showJob"), `#/jobs/${path(name)}`)],
-  ["backup run", "operator", ({ vm, kind }) => vm && button(t("backUp"), () => ask("POST", "/backups", { vm, kind: kind === "check" ? "consistency check" : kind }), t("backUpStarted"))],
-  ["rollback", "restore-operator", ({ vm, point }) => vm && rollbackButton(vm, point)],
-  ["restore", "restore-operator", ({ vm }) => vm && link(t("restore"), `#/restore/${path(vm)}`)],
-  ["verify boot", "restore-operator", ({ vm, point }) => (vm || point) && vmAction(t("testRestore"), "testRestore", { vms: [{ vm, point_id: point }] })],
-  ["verify restore", "restore-operator", ({ vm, point }) => (vm || point) && vmAction(t("testRestore"), "testRestore", { vms: [{ vm, point_id: point }] }, { boot: false })],
-  ["verify source", "operator", ({ vm }) => vm && button(t("compareNow"), () => ask("POST", "/backups", { vm, kind: "consistency check" }), t("backUpStarted"))],
-  ["verify content", "operator", ({ vm }) => vm && vmAction(t("verify"), "verifyNewest", vm)],
-  ["verify presence", "operator", ({ vm }) => vm && vmAction(t("verify"), "verifyNewest", vm)],
-  ["group edit", "admin", groupChange],
-  ["group resume", "operator", ({ name }) => name && button(t("resume"), () => ask("POST", `/groups/${path(name)}/pause`, { paused: false }), t("resumed"))],
-  ["group retention accept", "admin", ({ name, vm }) => name && confirmed(t("remedy.acceptRetention"), { action: "accept_retention", group: name, vm }, () => ask("POST", `/groups/${path(name)}/retention/accept`, { vm }))],
-  ["point release", "admin", ({ name, names }) => name && confirmed(t("remedy.release"), { action: "release_points", point_ids: names }, () => ask("POST", "/points/release", { point_ids: names }))],
-  ["vm resume", "operator", ({ name }) => name && button(t("resume"), () => ask("POST", `/vms/${path(name)}/pause`, { paused: false }), t("resumed"))],
-  ["vm clear-change", "admin", ({ name }) => name && vmAction(t("clearChange"), "clearChange", name)],
-  ["vm forget", "admin", ({ name }) => name && vmAction(t("forget"), "forget", name)],
-  ["vm inherit", "admin", ({ name, from }) => from && confirmed(t("remedy.inherit"), { action: "inherit_history", vm: name, from }, () => ask("POST", `/vms/${path(name)}/inherit`, { from, reduce_protection: true }), () => previewLoss({ inherit_vm: name, from }))],
-  ["vm settle", "admin", ({ name }) => name && confirmed(t("remedy.settle"), { action: "settle_cleanup", vm: name }, () => ask("POST", `/vms/${path(name)}/settle`))],
-  ["vm confirm-guardians", "admin", ({ name }) => name && confirmed(t("remedy.guardians"), { action: "confirm_guardians", vm: name }, () => ask("POST", `/vms/${path(name)}/guardians/confirmation`))],
-  ["fabric confirm-clock", "admin", () => confirmed(t("remedy.confirmClock"), { action: "confirm_clock" }, () => ask("POST", "/clock/confirm"))],
-  ["fabric confirm-recovery", "admin", () => confirmed(t("remedy.confirmRecovery"), { action: "confirm_recovery" }, () => ask("POST", "/recovery/confirm"))],
-  ["storage gc confirm", "admin", () => confirmed(t("remedy.confirmGc"), { action: "confirm_garbage_collection" }, () => ask("POST", "/storage/gc/confirm"))],
-  ["storage accept-empty", "admin", ({ name }) => name && confirmed(t("remedy.acceptEmpty"), { action: "accept_empty_node", node: name }, () => ask("POST", `/storage/nodes/${path(name)}/accept-empty`))],
-  ["storage", "viewer", () => link(t("storage"), "#/storage")],
-  ["host", "viewer", () => link(t("hosts"), "#/hosts")],
-  ["notification", "admin", () => link(t("notifications"), "#/notifications")],
-  ["target confirm-stop", "admin", ({ name, vm }) => name && confirmed(t("remedy.confirmStop"), { action: "confirm_copy_stop", target: name, vm }, () => ask("POST", `/targets/${path(name)}/confirm-stop`, { vms: vm ? [vm] : [] }))],
-  ["standby failover", "restore-operator", ({ vm, unplanned, force }) => (vm && unplanned && !force ? failOver(vm) : link(t("standbys"), "#/standbys"))],
-  ["standby", "viewer", () => link(t("standbys"), "#/standbys")],
-  ["target", "viewer", () => link(t("targets"), "#/targets")],
-];
+export const REMEDIES = {
+  list_jobs: ["viewer", () => link(t("jobs"), "#/jobs")],
+  list_hosts: ["viewer", () => link(t("hosts"), "#/hosts")],
+  list_standbys: ["viewer", standbysLink],
+  list_storage_nodes: ["viewer", () => link(t("storage"), "#/storage")],
+  list_targets: ["viewer", () => link(t("targets"), "#/targets")],
+  show_job: ["viewer", jobLink],
+  cancel_job: ["viewer", jobLink],
+  back_up: ["operator", ({ vm }) => backUp(t("backUp"), vm, "incremental")],
+  check_consistency: ["operator", ({ vm }) => backUp(t("compareNow"), vm, "consistency check")],
+  restore: ["restore-operator", ({ vm }) => link(t("restore"), `#/restore/${path(vm.id)}`)],
+  verify: ["operator", verify],
+  add_to_group: ["admin", addToGroup],
+  leave_group: ["admin", ({ group, vm }) => groupChange(about(t("remedy.hasLeft"), vm.name), group, { action: "leave_group", group, vm: vm.id }, { remove_vms: [vm.id] })],
+  accept_incomplete: ["admin", ({ group, vm }) => groupChange(about(t("remedy.acceptIncomplete"), vm.name), group, { action: "accept_incomplete", vm: vm.id }, { only_for: vm.id, policy: { accept_incomplete: true } })],
+  edit_group: ["admin", ({ group, only_for: vm }) => link(t("edit"), vm ? `#/vms/${path(vm.id)}` : `#/groups/${path(group)}/edit`)],
+  resume_group: ["operator", ({ group }) => button(about(t("resume"), group), () => ask("POST", `/groups/${path(group)}/pause`, { paused: false }), t("resumed"))],
+  accept_retention: ["admin", ({ group }) => confirmed(about(t("remedy.acceptRetention"), group), { action: "accept_retention", group }, () => ask("POST", `/groups/${path(group)}/retention/accept`, {}))],
+  release_point: ["admin", ({ point }) => confirmed(about(t("remedy.release"), point.slice(0, 8)), { action: "release_points", point_ids: [point] }, () => ask("POST", "/points/release", { point_ids: [point] }))],
+  resume_vm: ["operator", ({ vm }) => button(about(t("resume"), vm.name), () => ask("POST", `/vms/${path(vm.id)}/pause`, { paused: false }), t("resumed"))],
+  clear_change: ["admin", ({ vm }) => vmAction(t("clearChange"), vm, "clearChange", vm.id)],
+  forget_vm: ["admin", ({ vm }) => vmAction(t("forget"), vm, "forget", vm.id)],
+  inherit_history: ["admin", inherit],
+  settle_cleanup: ["admin", ({ vm }) => confirmed(about(t("remedy.settle"), vm.name), { action: "settle_cleanup", vm: vm.id }, () => ask("POST", `/vms/${path(vm.id)}/settle`))],
+  confirm_guardians: ["admin", ({ vm }) => confirmed(about(t("remedy.guardians"), vm.name), { action: "confirm_guardians", vm: vm.id }, () => ask("POST", `/vms/${path(vm.id)}/guardians/confirmation`))],
+  confirm_clock: ["admin", () => confirmed(t("remedy.confirmClock"), { action: "confirm_clock" }, () => ask("POST", "/clock/confirm"))],
+  confirm_recovery: ["admin", () => confirmed(t("remedy.confirmRecovery"), { action: "confirm_recovery" }, () => ask("POST", "/recovery/confirm"))],
+  confirm_garbage_collection: ["admin", () => confirmed(t("remedy.confirmGc"), { action: "confirm_garbage_collection" }, () => ask("POST", "/storage/gc/confirm"))],
+  accept_empty_node: ["admin", ({ node }) => confirmed(about(t("remedy.acceptEmpty"), node), { action: "accept_empty_node", node }, () => ask("POST", `/storage/nodes/${path(node)}/accept-empty`))],
+  confirm_copy_stop: ["admin", confirmStop],
+  operate_standby: ["viewer", ({ vm, operation }) => (operation === "unplanned_failover" && may("restore-operator") ? failOver(vm.id, "remedy", about(t("failOver"), vm.name)) : standbysLink())],
+};
 
-function groupChange({ name, vm, ...flags }) {
-  if (!name || name === "GROUP") return vm ? vmAction(t("protect"), "addToGroup", [vm]) : link(t("groups"), "#/groups");
-  if (vm) return button(t("remedy.addTo", { group: name }), () => changeGroup(name, { add_vms: [vm] }));
-
-  const change = (text, request, settings) => confirmed(text, request, () => ask("PATCH", `/groups/${path(name)}`, settings), () => previewGroupLoss(name, settings));
-  const { "remove-vm": leaving, "only-for": onlyFor, "accept-incomplete": acceptsIncomplete } = flags;
-  if (leaving) return change(t("remedy.hasLeft"), { action: "leave_group", group: name, vm: leaving }, { remove_vms: [leaving] });
-  if (acceptsIncomplete && onlyFor) return change(t("remedy.acceptIncomplete"), { action: "accept_incomplete", vm: onlyFor }, { only_for: onlyFor, policy: { accept_incomplete: true } });
-  return link(t("edit"), `#/groups/${path(name)}/edit`);
+function standbysLink() {
+  return link(t("standbys"), "#/standbys");
 }
 
-/** The arguments of a command. Quoted parts of a word are joined, as a shell does. */
-function parse(text) {
-  const words = text.match(/(?:'[^']*'|"[^"]*"|[^\s'"])+/g) ?? [];
-  const unquote = (word) => word.replace(/'([^']*)'|"([^"]*)"/g, "$1$2");
-  const isValue = (word) => word !== undefined && !word.startsWith("--");
-  const flags = words.flatMap((word, n) => (isValue(word) ? [] : [[word.slice(2), isValue(words[n + 1]) ? unquote(words[n + 1]) : true]]));
-  const named = flags.filter(([flag, value]) => value !== true || !["vm", "point", "from"].includes(flag));
-  const names = words.filter((_, n) => words.slice(0, n + 1).every(isValue)).map(unquote);
-  return { ...Object.fromEntries(named), names, name: names[0] };
+function jobLink({ job }) {
+  return link(t("remedy.showJob"), `#/jobs/${path(job)}`);
 }
 
-/** The buttons for the commands in a hint, each once. */
-export function remedies(hint = "") {
-  const buttons = [...hint.matchAll(/`outrider ([^`]*)`/g)].map(([, rest]) => {
-    const [words, role, make] = REMEDIES.find(([first]) => `${rest} `.startsWith(`${first} `)) ?? [];
-    return words && may(role) && make(parse(rest.slice(words.length)));
+function backUp(text, /** @type {Api.RemedyVm} */ vm, /** @type {Api.BackupKind} */ kind) {
+  return button(about(text, vm.name), () => ask("POST", "/backups", { vm: vm.id, kind }), t("backUpStarted"));
+}
+
+function verify({ vm, level }) {
+  if (level === "source") return backUp(t("compareNow"), vm, "consistency check");
+  if (level === "presence" || level === "content") return vmAction(t("verify"), vm, "verifyNewest", vm.id);
+  return may("restore-operator") ? vmAction(t("testRestore"), vm, "testRestore", { vms: [{ vm: vm.id }] }, { boot: level === "boot" }) : null;
+}
+
+function addToGroup({ group = null, vm }) {
+  if (group === null) return vmAction(t("protect"), vm, "addToGroup", [vm.id]);
+  return button(t("remedy.addTo", { vm: vm.name, group }), () => changeGroup(group, { add_vms: [vm.id] }));
+}
+
+function groupChange(text, group, /** @type {Api.ConfirmationRequest} */ request, settings) {
+  return confirmed(text, request, () => ask("PATCH", `/groups/${path(group)}`, settings), () => previewGroupLoss(group, settings));
+}
+
+function inherit({ vm, from }) {
+  const submit = () => ask("POST", `/vms/${path(vm.id)}/inherit`, { from: from.id, reduce_protection: true });
+  return confirmed(about(t("remedy.inherit"), vm.name), { action: "inherit_history", vm: vm.id, from: from.id }, submit, () => previewLoss({ inherit_vm: vm.id, from: from.id }));
+}
+
+function confirmStop({ target, vm = null }) {
+  const submit = () => ask("POST", `/targets/${path(target)}/confirm-stop`, { vms: vm ? [vm.id] : [] });
+  return confirmed(about(t("remedy.confirmStop"), vm?.name ?? target), { action: "confirm_copy_stop", target, vm: vm?.id }, submit);
+}
+
+/** The buttons that the user's role allows. Links to one page appear once. */
+export function remedyButtons(/** @type {Api.Remedy[]} */ remedies = []) {
+  const buttons = remedies.flatMap((remedy) => {
+    // A newer coordinator may know further actions.
+    const [role, make] = /** @type {[string, (remedy: Api.Remedy) => Element]} */ (REMEDIES[remedy.action]) ?? [];
+    return (make && may(role) && make(remedy)) || [];
   });
-  return [...new Map(buttons.filter(Boolean).map((one) => [one.textContent, one])).values()];
+  return [...new Map(buttons.map((one) => [one.getAttribute("href") ?? one, one])).values()];
 }

@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { bytes, duration } from "./format.js";
-import { badge } from "./parts.js";
+import { badge, problem } from "./parts.js";
 import { t } from "./texts.js";
 import "./texts/restore.js";
 
@@ -53,4 +53,9 @@ export function restoreEffects(/** @type {Api.RestoreEffects} */ effects) {
     ...effects.conversions.map((one) => row(["warn", t("restore.converts")], one.disk, `${one.from} → ${one.to}`)),
   ];
   return rows.length > 0 && h("ul", { class: "rows effects", tabindex: 0 }, rows);
+}
+
+/** What keeps a restore from starting. The buttons for all remedies follow the last obstacle. */
+export function obstacles(/** @type {Api.RestorePlan | Api.PlannedRestore} */ { obstacles: all, remedies }) {
+  return all.map((what, n) => problem({ level: "bad", what, remedies: n === all.length - 1 ? remedies : [] }));
 }

@@ -1,7 +1,7 @@
 // The boxes with which an operator accepts the risks of a restore or a rollback.
 
 import { h } from "./dom.js";
-import { option, optionLabel, problem } from "./parts.js";
+import { option, problem } from "./parts.js";
 import { t, word } from "./texts.js";
 import "./texts/restore.js";
 
@@ -9,10 +9,10 @@ const RISK_OPTIONS = ["again", "connect", "decrypt", "force"];
 
 /** A box appears when a plan names its option, and stays while it is ticked. */
 export function riskChoices() {
-  const boxes = RISK_OPTIONS.map((name) => h("input", { type: "checkbox", name: `accept-${name}`, value: name }));
-  const labels = boxes.map((box) =>
-    Object.assign(option(box, optionLabel(word("accept", box.value), `--${box.value}`)), { hidden: true }),
+  const boxes = RISK_OPTIONS.map((name) =>
+    h("input", { type: "checkbox", name: `accept-${name}`, value: name, "data-option": name }),
   );
+  const labels = boxes.map((box) => Object.assign(option(box, word("accept", box.value)), { hidden: true }));
 
   return {
     labels,
@@ -28,13 +28,13 @@ export function riskChoices() {
 
 /** The box that skips the way back. It excludes `keep`, the box that holds the way back. */
 export function discardChoice(/** @type {HTMLInputElement} */ keep = null) {
-  const box = h("input", { type: "checkbox", name: "discard-present" });
+  const box = h("input", { type: "checkbox", name: "discard-present", "data-option": "discard" });
   if (keep) {
     box.addEventListener("input", () => (keep.checked &&= !box.checked));
     keep.addEventListener("input", () => (box.checked &&= !keep.checked));
   }
 
-  return { box, label: option(box, optionLabel(t("wayBack.discard"), "--discard"), t("wayBack.discardHint")) };
+  return { box, label: option(box, t("wayBack.discard"), t("wayBack.discardHint")) };
 }
 
 /** Says why the newest point is not the one that is chosen at first. An unusual change has a notice of its own. */

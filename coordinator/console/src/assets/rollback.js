@@ -6,7 +6,7 @@ import { fill, h } from "./dom.js";
 import { latest } from "./form.js";
 import { jobPage } from "./job-parts.js";
 import { failure, field, folded, option, pointSelect, problem, prose } from "./parts.js";
-import { restoreEffects, restoreOutline } from "./restore-effects.js";
+import { obstacles, restoreEffects, restoreOutline } from "./restore-effects.js";
 import { discardChoice, pointDoubt, riskChoices } from "./restore-risks.js";
 import { t } from "./texts.js";
 import "./texts/restore.js";
@@ -25,7 +25,11 @@ export async function rollBack(wanted, pointId = null) {
     pointId ?? details.safer_point_id ?? details.latest_point_id,
   );
   const [start, keep, quick, boot] = ["start", "keep", "quick", "boot"].map((key) =>
-    h("input", { type: "checkbox", name: key }),
+    h("input", {
+      type: "checkbox",
+      name: key,
+      "data-option": { start: "power-on", keep: "keep-replaced", boot: "boot-check" }[key],
+    }),
   );
   const risks = riskChoices();
   const discard = discardChoice(keep);
@@ -91,7 +95,7 @@ export async function rollBack(wanted, pointId = null) {
 function planned(/** @type {Api.RestorePlan} */ plan) {
   const remarks = plan.remarks.filter((remark) => !plan.warnings.includes(remark) && remark !== plan.unchecked);
   return [
-    plan.obstacles.map((what) => problem({ level: "bad", what })),
+    obstacles(plan),
     [plan.unchecked, ...plan.warnings].filter(Boolean).map((what) => problem({ level: "warn", what })),
     restoreOutline(plan.outline),
     remarks.length > 0 &&

@@ -5,7 +5,7 @@ import { changeGroup, previewLoss } from "./copy-loss.js";
 import { confirm, dialog } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { bytes, day, moment } from "./format.js";
-import { badge, failure, field, option, optionLabel, prose, say } from "./parts.js";
+import { badge, failure, field, option, prose, say } from "./parts.js";
 import { askingAboutRisk } from "./risk.js";
 import { frame } from "./routes.js";
 import { t } from "./texts.js";
@@ -70,7 +70,7 @@ export async function clearChange(wanted) {
   const clear = (body) => ask("POST", `${vmPath(wanted)}/unusual-change/clear`, body);
   const [{ vm }, { expiring, marked_point_ids: marked = [] }] = await Promise.all([ask("GET", vmPath(wanted)), clear({ dry_run: true })]);
   const expected = h("input", { type: "checkbox", name: "expected" });
-  const content = [expiring > 0 && h("p", null, badge("warn", t("action.clearExpires"))), marked.length > 0 && h("p", null, t("action.clearMarks", { points: marked.map((id) => id.slice(0, 8)).join(", ") })), option(expected, optionLabel(t("action.expected"), "--expected"))];
+  const content = [expiring > 0 && h("p", null, badge("warn", t("action.clearExpires"))), marked.length > 0 && h("p", null, t("action.clearMarks", { points: marked.map((id) => id.slice(0, 8)).join(", ") })), option(expected, t("action.expected"))];
   const isUnchecked = !vm.unusual_change;
   const yes = isUnchecked ? t("action.acceptUnchecked") : t("clearChange");
   const answer = await confirm({ title: isUnchecked ? yes : t("action.clearOf", { vm: vm.name }), text: t("action.clearNote"), content, name: vm.name, yes, submit: () => clear({ expected: expected.checked }) });

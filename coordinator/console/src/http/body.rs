@@ -1,5 +1,7 @@
 //! Parses the JSON bodies of requests.
 
+use std::cell::Cell;
+
 use outrider_settings::ranges::texts_to_numbers;
 use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeOwned, Deserializer, IntoDeserializer, Visitor};
@@ -18,39 +20,57 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> ApiResult<T> {
     };
 
     let mut json: Value = serde_json::from_str(&body).map_err(wrong_json)?;
-    T::deserialize(StrictJson(json.clone())).or_else(|_| {
+    let invalid_key = Cell::default();
+    let read =
+        |value| T::deserialize(StrictJson { value, key: String::new(), invalid_key: &invalid_key });
+
+    read(json.clone()).or_else(|_| {
+        invalid_key.take();
         texts_to_numbers(&mut json).map_err(|reason| ApiError::bad_request(reason).hint(""))?;
-        T::deserialize(StrictJson(json)).map_err(wrong_json)
+        read(json).map_err(|error| wrong_json(error).option(invalid_key.take()))
     })
 }
 
 /// Refuses a list in the place of an object. serde would take its items as the fields in their
 /// order, and so read `[7]` as a retention policy that keeps seven points.
-struct StrictJson(Value);
+struct StrictJson<'k> {
+    value: Value,
+    /// Of the value, or of the list that holds it.
+    key: String,
+    /// Gets the key of a number that its field does not take.
+    invalid_key: &'k Cell<String>,
+}
 
-impl StrictJson {
+impl StrictJson<'_> {
     fn into_fields(self) -> Result<impl Iterator<Item = (String, Self)>, Error> {
-        let fields = match self.0 {
+        let Self { value, invalid_key, .. } = self;
+        let fields = match value {
             Value::Object(fields) => fields,
             // Fails, and names what it found.
             other => serde_json::from_value(other)?,
         };
-        Ok(fields.into_iter().map(|(key, value)| (key, Self(value))))
+        Ok(fields
+            .into_iter()
+            .map(move |(key, value)| (key.clone(), Self { value, key, invalid_key })))
     }
 }
 
-impl<'de> Deserializer<'de> for StrictJson {
+impl<'de> Deserializer<'de> for StrictJson<'_> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        match self.0 {
+        match self.value {
             Value::Array(items) => {
-                SeqDeserializer::new(items.into_iter().map(Self)).deserialize_any(visitor)
+                let item =
+                    |value| Self { value, key: self.key.clone(), invalid_key: self.invalid_key };
+                SeqDeserializer::new(items.into_iter().map(item)).deserialize_any(visitor)
             }
             Value::Object(_) => self.deserialize_struct("", &[], visitor),
             // Passing these to `Value` would compile a second parser for each type.
             Value::String(text) => visitor.visit_string(text),
-            Value::Number(number) => number.deserialize_any(visitor),
+            Value::Number(number) => {
+                number.deserialize_any(visitor).inspect_err(|_| self.invalid_key.set(self.key))
+            }
             Value::Bool(value) => visitor.visit_bool(value),
             Value::Null => visitor.visit_unit(),
         }
@@ -66,7 +86,7 @@ impl<'de> Deserializer<'de> for StrictJson {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        if self.0.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
+        if self.value.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -75,7 +95,7 @@ impl<'de> Deserializer<'de> for StrictJson {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        self.0.deserialize_enum(name, variants, visitor)
+        self.value.deserialize_enum(name, variants, visitor)
     }
 
     serde::forward_to_deserialize_any! {
@@ -84,7 +104,7 @@ impl<'de> Deserializer<'de> for StrictJson {
     }
 }
 
-impl IntoDeserializer<'_, Error> for StrictJson {
+impl IntoDeserializer<'_, Error> for StrictJson<'_> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -107,6 +127,13 @@ mod tests {
         for body in ["[]", "null", r#"{"keep": [7]}"#, r#"{"policy": {"prove": []}}"#] {
             assert!(parsed(body).is_err(), "{body}");
         }
+    }
+
+    #[test]
+    fn a_number_that_does_not_fit_is_reported_with_its_key() {
+        let refusal = parse::<GroupSettings>(br#"{"keep": {"last": 7, "daily": -1}}"#).unwrap_err();
+
+        assert_eq!(refusal.clone().option("daily".to_owned()), refusal);
     }
 
     #[test]

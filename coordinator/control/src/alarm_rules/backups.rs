@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use outrider_api::{Remedy, advice};
 use outrider_proto::ids::GroupId;
-use outrider_proto::shell::quote;
 use outrider_state::State;
 
 use crate::alarm::{Alarm, AlarmCode};
@@ -38,7 +38,7 @@ pub fn alarms(state: &State, overview: &ProtectionOverview) -> Vec<Alarm> {
                     code,
                     format!("vm/{key}"),
                     format!("VM {name:?} {why}"),
-                    next,
+                    next.clone(),
                 ));
             }
         }
@@ -59,7 +59,7 @@ fn of_group(state: &State, code: AlarmCode, id: Option<GroupId>, names: &[&str])
             paused.by,
             names.len()
         );
-        let next = format!("resume it: `outrider group resume {}`", quote(name));
+        let next = advice!("resume it: {}", Remedy::ResumeGroup { group: name.to_owned() });
         return Alarm::new(code, object, what, next);
     }
     let what = match code {

@@ -1,9 +1,11 @@
 //! Alarms about changes that change tracking missed. Pure.
 
+use outrider_api::{Remedy, advice};
 use outrider_state::State;
 use outrider_state::inventory::arguments::VmArguments;
 
 use crate::alarm::{Alarm, AlarmCode};
+use crate::remedies::vm_by_name;
 
 pub fn alarms(state: &State) -> Vec<Alarm> {
     let arguments = VmArguments::of(state);
@@ -17,10 +19,10 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
             marked.count(),
             finding.point
         );
-        let next = format!(
-            "find out what writes to the disk outside the VM, then run `outrider backup run --vm {} --kind check`; the alarm ends \
-             when a full comparison finds no difference",
-            arguments.get(key)
+        let next = advice!(
+            "find out what writes to the disk outside the VM, then run {}; the alarm ends when a \
+             full comparison finds no difference",
+            Remedy::CheckConsistency { vm: vm_by_name(&arguments, key) }
         );
         Some(Alarm::new(AlarmCode::TrackingMismatch, format!("vm/{key}"), what, next))
     });

@@ -1,8 +1,10 @@
 //! Alarms about damaged recovery points. Pure.
 
 use outrider_state::State;
+use outrider_state::inventory::arguments::VmArguments;
 
 use crate::alarm::{Alarm, AlarmCode};
+use crate::protection::damage::{advice_to_confirm, advice_to_repair};
 
 /// If more VMs than this are affected, there is a single alarm.
 const MAX_SEPARATE_ALARMS: usize = 50;
@@ -25,7 +27,7 @@ fn unconfirmed_damage(state: &State) -> Option<Alarm> {
         example.id,
         example.vm_name
     );
-    Some(Alarm::new(AlarmCode::PointUnreadable, "fabric", what, state.unconfirmed_remedy()))
+    Some(Alarm::new(AlarmCode::PointUnreadable, "fabric", what, advice_to_confirm(state)))
 }
 
 fn confirmed_damage(state: &State) -> Vec<Alarm> {
@@ -41,6 +43,7 @@ fn confirmed_damage(state: &State) -> Vec<Alarm> {
                     the points";
         return vec![Alarm::new(AlarmCode::PointDamaged, "fabric", what, next)];
     }
+    let arguments = VmArguments::of(state);
     let alarm = damaged.into_iter().map(|(vm, points)| {
         let all: Vec<_> = state.points.of(vm).collect();
         let name = all.first().map_or("", |point| point.vm_name.as_str());
@@ -49,7 +52,8 @@ fn confirmed_damage(state: &State) -> Vec<Alarm> {
              of their data is lost on all storage nodes that answer",
             all.len()
         );
-        Alarm::new(AlarmCode::PointDamaged, format!("vm/{vm}"), what, state.remedy(vm, None))
+        let next = advice_to_repair(state, vm, None, &arguments);
+        Alarm::new(AlarmCode::PointDamaged, format!("vm/{vm}"), what, next)
     });
     alarm.collect()
 }

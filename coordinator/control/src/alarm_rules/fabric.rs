@@ -2,16 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use outrider_api::{Remedy, advice};
 use outrider_process::config::ByteSize;
 use outrider_proto::rpc::StorageStatus;
 use outrider_proto::shell::quote;
 use outrider_state::State;
-use outrider_state::storage::disks::{found_empty, mount_remedy};
+use outrider_state::storage::disks::found_empty;
 
 use super::compaction;
 use crate::alarm::{Alarm, AlarmCode};
 use crate::layout::spread::advice_for_new_node;
 use crate::protection::flaws::{outage_remedy, storage_outage};
+use crate::remedies::{mount_disk, settle_deleted};
 use crate::schedule::LeaderFacts;
 
 /// A storage node that will be full within this many days is an alarm.
@@ -40,7 +42,7 @@ pub fn alarms(
         let is_drained =
             state.storage.desired.of(name).leaving && state.storage.layout.place(name).is_none();
         if state.storage.awaits_disk(name) {
-            let (what, next) = (found_empty(name), mount_remedy(name));
+            let (what, next) = (found_empty(name), mount_disk(name));
             alarms.push(Alarm::new(AlarmCode::StorageEmpty, object(), what, next));
         } else if status.is_none() && settled && !is_drained {
             alarms.push(Alarm::new(
@@ -62,7 +64,7 @@ pub fn alarms(
         }
         let progress = status.and_then(|status| status.as_ref()?.collection.as_ref());
         let compaction = progress.and_then(|progress| compaction::alarm(name, progress));
-        let can_reclaim = compaction.is_none() && state.storage.missing_disk_remedy().is_none();
+        let can_reclaim = compaction.is_none() && state.storage.node_without_disk().is_none();
         alarms.extend(compaction);
         match status.and_then(Option::as_ref).map(|status| status.state.as_str()) {
             Some("full") => alarms.push(Alarm::new(
@@ -110,14 +112,17 @@ pub fn alarms(
             AlarmCode::HostNotClean,
             format!("vm/{vm}"),
             format!("the host of VM {name} is not clean after {} tries", tries.failed),
-            "look for a stuck or failed merge there; `outrider job list` shows what to do",
+            advice!(
+                "look for a stuck or failed merge there; {} shows what to do",
+                Remedy::ListJobs
+            ),
         ));
     }
     alarms.extend(state.left_by_deleted().into_iter().map(|left| {
         let (name, vm) = (left.name, left.vm);
         let what =
             format!("VM {name:?} ({vm}) was deleted in the middle of a backup: {}", left.why());
-        Alarm::new(AlarmCode::VmDeleted, format!("vm/{vm}"), what, left.next())
+        Alarm::new(AlarmCode::VmDeleted, format!("vm/{vm}"), what, settle_deleted(state, vm))
     }));
     alarms
 }

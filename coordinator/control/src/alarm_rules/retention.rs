@@ -1,7 +1,7 @@
 //! Alarms about recovery points that were inherited, or keep the policy of a former group. Pure.
 
+use outrider_api::{Remedy, advice};
 use outrider_proto::ids::GroupId;
-use outrider_proto::shell::quote;
 use outrider_state::State;
 
 use crate::alarm::{Alarm, AlarmCode};
@@ -37,10 +37,9 @@ pub fn alarms(state: &State, now_ms: u64) -> Vec<Alarm> {
             "the retention policy of group {group:?} would expire {points} recovery points that \
              {origin} ({names}); they are kept for now"
         );
-        let next = format!(
-            "to let them and inherited off-site copies expire, run `outrider group retention \
-             accept {}`; to keep them, {to_keep}",
-            quote(group)
+        let next = advice!(
+            "to let them and inherited off-site copies expire, run {}; to keep them, {to_keep}",
+            Remedy::AcceptRetention { group: group.clone() }
         );
         Some(Alarm::new(AlarmCode::RetentionUnconfirmed, format!("group/{group}"), what, next))
     };

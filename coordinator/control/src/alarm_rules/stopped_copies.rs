@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use outrider_api::{Remedy, advice};
 use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::offsite::StoppedCopy;
 
 use super::backups::{MAX_SEPARATE_ALARMS, some_names};
 use crate::alarm::{Alarm, AlarmCode};
+use crate::remedies::vm_by_id;
 
 pub fn alarms(state: &State) -> Vec<Alarm> {
     let stopped = Vec::from_iter(state.stopped_copies());
@@ -41,11 +43,11 @@ fn of_imports(state: &State) -> Option<Alarm> {
             points.len(),
             some_names(&Vec::from_iter(vms))
         ),
-        format!(
+        advice!(
             "have a group match the names of their VMs (`outrider group create NAME --match \
              PATTERN`), restored or not, and copy all its points to such a target with \
-             `outrider target policy add`; or hand each over to retention, as with `outrider \
-             point release {example}`"
+             `outrider target policy add`; or hand each over to retention, as with {}",
+            Remedy::ReleasePoint { point: example.to_string() }
         ),
     ))
 }
@@ -83,21 +85,23 @@ fn of_vm(state: &State, copies: &[StoppedCopy]) -> Alarm {
         format!(
             "VM {vm_name:?} is no longer copied to off-site target {target_name:?}{others}: {why}"
         ),
-        format!(
-            "{remedy}; if this is intended, run `outrider target confirm-stop {to} --vm {}`",
-            quote(vm)
+        advice!(
+            "{remedy}; if this is intended, run {}",
+            Remedy::ConfirmCopyStop { target: target_name.clone(), vm: Some(vm_by_id(state, vm)) }
         ),
     )
 }
 
 fn of_target(target: &str, vms: &[&str]) -> Alarm {
-    let (count, names, to) = (vms.len(), some_names(vms), quote(target));
+    let (count, names) = (vms.len(), some_names(vms));
     Alarm::new(
         AlarmCode::CopyStopped,
         format!("target/{target}"),
         format!("{count} VMs are no longer copied to off-site target {target:?}: {names}"),
-        format!(
-            "give their groups a policy with `outrider target policy add`; if this is intended, run `outrider target confirm-stop {to}`"
+        advice!(
+            "give their groups a policy with `outrider target policy add`; if this is intended, \
+             run {}",
+            Remedy::ConfirmCopyStop { target: target.to_owned(), vm: None }
         ),
     )
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use outrider_api::{Remedy, advice};
 use outrider_proto::ids::GroupId;
 use outrider_state::State;
 use outrider_state::points::test_restores::TestRestoreResult;
@@ -62,8 +63,12 @@ fn alarm(state: &State, wanted: &TestCandidate<'_>, now_ms: u64) -> Option<Alarm
         span(age),
         span(wanted.rule.every_ms)
     );
-    let next = "test restores wait while a host of the cluster is missing: see `outrider host list`, and `outrider job list` for those \
-                that run; if there are too many VMs, choose a longer `--test-restore-every`";
+    let next = advice!(
+        "test restores wait while a host of the cluster is missing: see {}, and {} for those that \
+         run; if there are too many VMs, choose a longer `--test-restore-every`",
+        Remedy::ListHosts,
+        Remedy::ListJobs
+    );
     Some(Alarm::new(AlarmCode::ProofLate, object, what, next))
 }
 

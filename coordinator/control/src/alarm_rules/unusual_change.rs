@@ -1,11 +1,13 @@
 //! Alarms about VMs that have changed unusually. Pure.
 
+use outrider_api::{Remedy, advice};
 use outrider_process::config::ByteSize;
 use outrider_state::State;
 use outrider_state::inventory::arguments::VmArguments;
 use outrider_state::retention::moment;
 
 use crate::alarm::{Alarm, AlarmCode};
+use crate::remedies::vm_by_name;
 
 /// How long after its commit a point may be unchecked if an attempt has failed.
 pub const MAX_FAILING_CHECK_MS: u64 = 5 * 60_000;
@@ -40,17 +42,17 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
                 format!("{what}. Its own check has not finished, so open some of its files, too");
         }
 
-        let clear = format!("outrider vm clear-change {}", arguments.get(&held.vm));
+        let clear = |expected| Remedy::ClearChange { vm: vm_by_name(&arguments, &held.vm), expected };
         let on_disks = state.change_on_disks(&held.vm);
         let next = if on_disks.is_some_and(|(last_clean, _)| last_clean.id == held.id) {
-            format!(
+            advice!(
                 "open some of its files. If they are encrypted, follow docs/guides/ransomware.md; \
-                 if not, run `{clear} --expected`"
+                 if not, run {}", clear(true)
             )
         } else {
-            format!(
+            advice!(
                 "a restore or a failover has replaced that data. Once the VM is sound and backed \
-                 up, run `{clear}`, which marks the changed points as suspect"
+                 up, run {}, which marks the changed points as suspect", clear(false)
             )
         };
 
@@ -84,11 +86,11 @@ pub fn unfinished_checks(state: &State, now_ms: u64) -> Vec<Alarm> {
              files has not finished ({reason}); none of the VM's points expire, and its standby is \
              not updated"
         );
-        let next = format!(
+        let next = advice!(
             "the check is repeated by itself; see `outrider status` for faults of storage. To do \
-             without it, open some of the VM's files. Only if they are intact, run `outrider vm \
-             clear-change {}`; if not, restore an earlier recovery point first",
-            arguments.get(vm)
+             without it, open some of the VM's files. Only if they are intact, run {}; if not, \
+             restore an earlier recovery point first",
+            Remedy::ClearChange { vm: vm_by_name(&arguments, vm), expected: false }
         );
         alarms.push(Alarm::new(AlarmCode::ChangeUnchecked, format!("vm/{vm}"), what, next));
     }

@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use outrider_api::{Remedy, advice};
 use outrider_proto::ids::PointId;
 use outrider_state::retention::dates::{DateConflicts, is_after};
 use outrider_state::retention::{RETENTION, RetentionChange, moment};
@@ -77,7 +78,10 @@ impl DateController {
              expires",
             moment(found.newest_ms)
         );
-        let next = "correct the clock; if it is right, and was ahead when that point was taken, run `outrider fabric confirm-clock`";
+        let next = advice!(
+            "correct the clock; if it is right, and was ahead when that point was taken, run {}",
+            Remedy::ConfirmClock
+        );
         Some(Alarm::new(AlarmCode::ClockBehind, "fabric", what, next))
     }
 }

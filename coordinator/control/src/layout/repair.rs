@@ -17,6 +17,7 @@ use crate::alarm::{Alarm, AlarmCode};
 use crate::clocks::timers::Timers;
 use crate::context::Context;
 use crate::layout::steps::blocked;
+use crate::remedies::missing_disk;
 use crate::sessions::SessionController;
 use crate::time::millis;
 
@@ -93,6 +94,6 @@ fn describe(state: &State, groups: usize, absent: &[String], delay: Duration) ->
     let what = format!(
         "{groups} placement groups cannot be copied, and garbage collection waits for them: {why}"
     );
-    let next = state.storage.missing_disk_remedy().unwrap_or(next);
+    let next = missing_disk(state).unwrap_or_else(|| next.into());
     Alarm::new(AlarmCode::CopiesMissing, "fabric", what, next)
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use outrider_api::{Advice, Remedy, RemedySetting, RemedyVerification, advice};
 use outrider_proto::ids::VmKey;
 use outrider_proto::shell::quote;
 use outrider_proto::source::WAL_SUFFIX;
@@ -13,10 +14,11 @@ use outrider_state::points::Point;
 use outrider_state::points::test_restores::TestRestoreResult;
 use outrider_state::points::verification::{VerificationLevel, VerificationResult};
 use outrider_state::retention::moment;
-use outrider_state::storage::disks::mount_remedy;
 
+use super::damage::harm;
 use super::{Condition, Finding};
 use crate::alarm::AlarmCode;
+use crate::remedies::{mount_disk, show_job, vm_by_id};
 use crate::schedule::timing::span;
 
 /// The offline storage nodes that hold all replicas of some placement group. The data of each VM is
@@ -49,23 +51,25 @@ pub(crate) fn write_outage(state: &State, takes_data: impl Fn(&str) -> bool) -> 
 }
 
 /// What ends a [`storage_outage`].
-pub(crate) fn outage_remedy(state: &State, outage: &[String]) -> String {
+pub(crate) fn outage_remedy(state: &State, outage: &[String]) -> Advice {
     match outage.iter().find(|node| state.storage.awaits_disk(node)) {
-        Some(node) => mount_remedy(node),
-        None => format!("start {}, and check the network", outage.join(", ")),
+        Some(node) => mount_disk(node),
+        None => format!("start {}, and check the network", outage.join(", ")).into(),
     }
 }
 
 /// Why no VM can be restored from the point now, each with the remedy.
-pub fn obstacles(state: &State, point: &Point, outage: &[String]) -> Vec<String> {
+pub fn obstacles(state: &State, point: &Point, outage: &[String]) -> Vec<Advice> {
     let offline =
-        unavailable(state, outage).map(|found| format!("the VM {}; {}", found.why, found.next));
-    offline.into_iter().chain(damage(state, point)).chain(disks_only_refusal(point)).collect()
+        unavailable(state, outage).map(|found| advice!("the VM {}; {}", found.why, found.next));
+    let disks_only = disks_only_refusal(point).map(Advice::from);
+
+    offline.into_iter().chain(damage(state, point)).chain(disks_only).collect()
 }
 
 /// What the point has lost, and what to do.
-pub fn damage(state: &State, point: &Point) -> Option<String> {
-    state.harm(point).map(|(what, next)| format!("{what}; {next}"))
+pub fn damage(state: &State, point: &Point) -> Option<Advice> {
+    harm(state, point).map(|(what, next)| advice!("{what}; {}", next))
 }
 
 /// What a restored VM would lack, and what casts doubt on the point.
@@ -160,22 +164,22 @@ pub(super) fn unavailable(state: &State, outage: &[String]) -> Option<Finding> {
 }
 
 /// What the newest point of a VM lacks. `missing`: the disks that no backup holds, and the remedy. `accept`:
-/// the command that silences the alarm; `None` if there is to be no alarm.
+/// what silences the alarm; `None` if there is to be no alarm.
 pub(super) fn incomplete(
     point: &Point,
-    missing: Option<(String, String)>,
-    accept: Option<impl Fn() -> String>,
+    missing: Option<(String, Advice)>,
+    accept: Option<impl Fn() -> Remedy>,
 ) -> Option<Finding> {
     let (condition, why, mut next) = match point.lacks_definition() {
         Some(why) => {
             let also = missing.map(|(lacks, _)| format!("{lacks}, and ")).unwrap_or_default();
             let why = format!("{also}can be restored as disks only: {why}");
-            (Condition::DisksOnly, why, "keep a copy of the VM's definition elsewhere".to_owned())
+            (Condition::DisksOnly, why, "keep a copy of the VM's definition elsewhere".into())
         }
         None => missing.map(|(lacks, next)| (Condition::Incomplete, lacks, next))?,
     };
     if let Some(accept) = &accept {
-        next = format!("{next}; to do without, end the alarm with `{}`", accept());
+        next = advice!("{}; to do without, end the alarm with {}", next, accept());
     }
     Some(Finding::new(condition, why, next).alarm_if(accept.is_some(), AlarmCode::BackupIncomplete))
 }
@@ -190,26 +194,23 @@ pub(super) fn unsaved_tpm_keys(state: &State, key: &VmKey) -> Option<Finding> {
 }
 
 /// How the keys of a VM's TPM come to outlast its hosts.
-pub(crate) fn tpm_keys_remedy(state: &State, key: &VmKey) -> String {
+pub(crate) fn tpm_keys_remedy(state: &State, key: &VmKey) -> Advice {
     let has_guardians = state.guardians.vms.get(key).is_some_and(|it| !it.guardians.is_empty());
     let is_declined = state.policy_of(key).is_some_and(|policy| !policy.options.keep_guardians);
 
     let remedy = match state.group_of(key).filter(|_| has_guardians && is_declined) {
         Some((_, group)) => {
-            let own_policy = group.own_policies.contains_key(key);
-            let only_for = own_policy.then(|| format!(" --only-for {}", quote(key)));
-            format!(
-                "let its next backups keep them with `outrider group edit {}{} --keep-guardians`",
-                quote(&group.name),
-                only_for.unwrap_or_default()
-            )
+            let edit = Remedy::EditGroup {
+                group: group.name.clone(),
+                only_for: group.own_policies.contains_key(key).then(|| vm_by_id(state, key)),
+                setting: RemedySetting::KeepGuardians,
+            };
+            advice!("let its next backups keep them with {}", edit)
         }
-        None => "remove the cause that its last backup names, and back it up again".to_owned(),
+        None => "remove the cause that its last backup names, and back it up again".into(),
     };
-    format!(
-        "{remedy}; or store them elsewhere yourself, and run `outrider vm confirm-guardians {}`",
-        quote(key)
-    )
+    let confirm = Remedy::ConfirmGuardians { vm: vm_by_id(state, key) };
+    advice!("{}; or store them elsewhere yourself, and run {}", remedy, confirm)
 }
 
 /// A newest point that a comparison with the source has marked. `alarms::comparisons` raises the
@@ -217,7 +218,7 @@ pub(crate) fn tpm_keys_remedy(state: &State, key: &VmKey) -> String {
 pub(super) fn mismatched(
     state: &State,
     newest: &Point,
-    next: impl Fn() -> String,
+    next: impl Fn() -> Advice,
 ) -> Option<Finding> {
     state.mismatch_of(newest).map(|_| {
         let why = "has a newest recovery point that may lack writes which change tracking missed";
@@ -241,17 +242,17 @@ pub(super) fn failed_test(
         .test_restores
         .get(key)
         .filter(|proof| proof.ended_ms == at_ms && state.jobs.get(proof.job).is_some());
-    let details = job.map(|proof| format!("`outrider job show {}` has the details; ", proof.job));
-    let vm = quote(key);
-    let repeat = match level {
-        VerificationLevel::Presence => format!("`outrider verify presence --vm {vm}`"),
-        VerificationLevel::Content => format!("`outrider verify content --vm {vm}`"),
-        VerificationLevel::Source => format!("`outrider verify source --vm {vm}`"),
-        VerificationLevel::Restore => format!("`outrider verify restore --vm {vm}`"),
-        VerificationLevel::Boot => format!("`outrider verify boot --vm {vm}`"),
+    let details = job.map(|proof| advice!("{} has the details; ", show_job(proof.job)));
+    let level = match level {
+        VerificationLevel::Presence => RemedyVerification::Presence,
+        VerificationLevel::Content => RemedyVerification::Content,
+        VerificationLevel::Source => RemedyVerification::Source,
+        VerificationLevel::Restore => RemedyVerification::Restore,
+        VerificationLevel::Boot => RemedyVerification::Boot,
     };
+    let repeat = Remedy::Verify { vm: vm_by_id(state, key), level };
     let next =
-        format!("{}remove the cause, then repeat it with {repeat}", details.unwrap_or_default());
+        advice!("{}remove the cause, then repeat it with {}", details.unwrap_or_default(), repeat);
     Some(Finding::new(Condition::TestFailed, why, next).alarm(AlarmCode::ProofFailed))
 }
 

@@ -10,9 +10,9 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use outrider_api::{Advice, Remedy, RemedyOperation, RemedyVm, advice};
 use outrider_postgres::WalArchive;
 use outrider_proto::ids::{GroupId, VmGuid, VmKey, VmRole};
-use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::conditions::Obligation;
 use outrider_state::groups::Group;
@@ -29,6 +29,7 @@ use super::recovery::{NewestCopies, Objective};
 use super::restored::RestoredVms;
 use super::{Condition, Finding, MAX_CLOCK_SKEW_MS, Protection, flaws};
 use crate::alarm::AlarmCode;
+use crate::remedies::{inherit, show_job, vm_by_id, vm_by_name};
 use crate::schedule::backup_window::BackupWindows;
 use crate::schedule::timing::span;
 
@@ -78,15 +79,15 @@ impl Subject<'_> {
     }
 
     /// The VM as an argument of a command.
-    fn argument(&self) -> String {
-        self.arguments.get(self.key)
+    fn argument(&self) -> RemedyVm {
+        vm_by_name(&self.arguments, self.key)
     }
 
-    fn back_up(&self) -> String {
+    fn back_up(&self) -> Advice {
         if self.vm.traits.is_pushed {
-            return "check the program that sends this stream to its agent".to_owned();
+            return "check the program that sends this stream to its agent".into();
         }
-        format!("run `outrider backup run --vm {}`", self.argument())
+        advice!("run {}", Remedy::BackUp { vm: self.argument() })
     }
 }
 
@@ -134,7 +135,7 @@ impl<'s> ProtectionEvaluator<'s> {
         }
         others.extend(self.beside_successor(&subject, first.condition));
         others.retain(|other| other.alarm.is_some());
-        let Finding { condition, why, next, alarm } = first;
+        let Finding { condition, why, failure, next, alarm } = first;
         let (group, newest_ms) = (subject.group.map(|(id, _)| id), subject.newest_ms());
         let mut recovery = self.copies.status(self.state, key, self.now_ms);
         if newest_ms.is_none() && subject.damaged_ms.is_some() {
@@ -151,6 +152,7 @@ impl<'s> ProtectionEvaluator<'s> {
             newest_ms,
             recovery,
             why,
+            failure,
             next,
             alarm,
             obligation,
@@ -181,7 +183,8 @@ impl<'s> ProtectionEvaluator<'s> {
                 why.join("; ")
             );
             vm.others.push(
-                Finding::new(vm.condition, why, next.join("; ")).alarm(AlarmCode::ObjectiveMissed),
+                Finding::new(vm.condition, why, Advice::join(next))
+                    .alarm(AlarmCode::ObjectiveMissed),
             );
         }
         vm.is_up_to_date &= !missed.contains(&Objective::Point);
@@ -263,10 +266,7 @@ impl<'s> ProtectionEvaluator<'s> {
             !group.own_policies.get(key).unwrap_or(&group.policy).accept_incomplete
         });
         let accept = strict.map(|group| {
-            move || {
-                let (group, vm) = (quote(&group.name), subject.argument());
-                format!("outrider group edit {group} --only-for {vm} --accept-incomplete")
-            }
+            move || Remedy::AcceptIncomplete { group: group.name.clone(), vm: subject.argument() }
         });
         let all = [
             flaws::unavailable(self.state, self.outage),
@@ -278,7 +278,7 @@ impl<'s> ProtectionEvaluator<'s> {
             super::wal::without_agent(self.state, key, self.silent_hosts),
             super::wal::stopped(self.state, key),
             subject.database.as_ref().and_then(|archive| {
-                super::wal::fault(archive, point, &subject.back_up(), self.now_ms)
+                super::wal::fault(archive, point, subject.back_up(), self.now_ms)
             }),
         ];
         all.into_iter().flatten().collect()
@@ -297,12 +297,12 @@ impl<'s> ProtectionEvaluator<'s> {
             return found;
         }
         if let Some(BackupBlocker { cause, remedy }) = vm.backup_blocker() {
-            return Finding::new(
-                Condition::Failing,
-                format!("cannot be backed up: {cause}"),
-                remedy,
-            )
-            .alarm_if(vm.is_clone || subject.group.is_some(), AlarmCode::BackupFailing);
+            // The text is stored with the VM. That of a clone proposes to inherit from its original.
+            let original = vm.traits.images.clone_of.map(|guid| VmKey { guid, ..key.clone() });
+            let remedies = Vec::from_iter(original.map(|from| inherit(self.state, key, &from)));
+            let next = Advice { text: remedy.to_owned(), remedies };
+            return Finding::new(Condition::Failing, format!("cannot be backed up: {cause}"), next)
+                .alarm_if(vm.is_clone || subject.group.is_some(), AlarmCode::BackupFailing);
         }
         if let Some(found) = self.running_duplicate(subject) {
             return found;
@@ -327,26 +327,24 @@ impl<'s> ProtectionEvaluator<'s> {
                 self.ago(paused.since_ms),
                 self.newest(subject)
             );
-            let next = format!("resume it: `outrider group resume {}`", quote(&group.name));
+            let next = advice!("resume it: {}", Remedy::ResumeGroup { group: group.name.clone() });
             return Finding::new(Condition::Paused, why, next)
                 .alarm_if(self.has_skipped_too_many(subject), AlarmCode::BackupStopped);
         }
         if let Some(paused) = &vm.paused {
             let (by, since) = (&paused.by, self.ago(paused.since_ms));
             let why = format!("is not backed up: {by} paused it {since}; {}", self.newest(subject));
-            let next = format!("resume it: `outrider vm resume {}`", subject.argument());
+            let next = advice!("resume it: {}", Remedy::ResumeVm { vm: subject.argument() });
             return Finding::new(Condition::Paused, why, next)
                 .alarm_if(self.has_skipped_too_many(subject), AlarmCode::BackupStopped);
         }
         if let Some((failed, ended_ms)) = self.failure(key) {
-            let why = format!(
-                "failed to be backed up {}, and {}: {}",
-                self.ago(ended_ms),
-                self.newest(subject),
-                crate::job_messages::readable(failed, &failed.message)
-            );
-            let next = format!("`outrider job show {}` has the details", failed.id);
-            return Finding::new(Condition::Failing, why, next).alarm(AlarmCode::BackupFailing);
+            let failure = crate::job_messages::readable(failed, &failed.message);
+            let (ago, newest) = (self.ago(ended_ms), self.newest(subject));
+            let why = format!("failed to be backed up {ago}, and {newest}: {failure}");
+            let next = advice!("{} has the details", show_job(failed.id));
+            let finding = Finding::new(Condition::Failing, why, next);
+            return Finding { failure, ..finding }.alarm(AlarmCode::BackupFailing);
         }
         self.by_age(subject, group)
     }
@@ -357,13 +355,12 @@ impl<'s> ProtectionEvaluator<'s> {
         }
 
         let key = subject.key;
-        let id = quote(key);
         let moved = self.advice_to_inherit(key);
         let (passed, newest) = (span(self.now_ms.saturating_sub(since_ms)), self.newest(subject));
         let is_missed = self.has_skipped_too_many(subject);
         if let Some((job, _)) = self.replacing_job(key) {
             let why = format!("is being replaced by a restore; {newest}");
-            let next = format!("`outrider job show {}` says what the restore waits for", job.id);
+            let next = advice!("{} says what the restore waits for", show_job(job.id));
             return Finding::new(Condition::Gone, why, next)
                 .alarm_if(is_missed, AlarmCode::BackupStopped);
         }
@@ -372,16 +369,15 @@ impl<'s> ProtectionEvaluator<'s> {
                 "has been off for {passed}, or was deleted: QEMU hosts back VMs up only while they run; {newest}"
             );
             let next = moved.unwrap_or_else(|| {
-                format!(
-                    "start it, or run `outrider vm forget {id}` if it was deleted or is to stay off"
-                )
+                let forget = Remedy::ForgetVm { vm: vm_by_id(self.state, key) };
+                advice!("start it, or run {} if it was deleted or is to stay off", forget)
             });
             return Finding::new(Condition::Off, why, next)
                 .alarm_if(is_missed, AlarmCode::BackupStopped);
         }
 
         let vm = subject.argument();
-        let forget = format!("run `outrider vm forget {vm}` to take it off the list");
+        let forget = advice!("run {} to take it off the list", Remedy::ForgetVm { vm: vm.clone() });
         if self.state.is_restored_copy(key) && self.state.points.of(key).next().is_none() {
             return Finding::new(
                 Condition::Restored,
@@ -390,15 +386,17 @@ impl<'s> ProtectionEvaluator<'s> {
             );
         }
 
-        let options = if key.profile().has_definition { " --power-on" } else { "" };
-        let restore = format!("restore it with `outrider restore --vm {vm}{options} --wait`");
+        let power_on = key.profile().has_definition;
+        let restore = advice!("restore it with {}", Remedy::Restore { vm: vm.clone(), power_on });
         let next = match (moved, subject.newest) {
             (Some(moved), _) => moved,
-            _ if self.state.standbys.vms.get(key).is_some_and(Standby::is_ready) => format!(
-                "start its standby with `outrider standby failover --unplanned --vm {vm}`, \
-                 {restore}, or {forget}"
+            _ if self.state.standbys.vms.get(key).is_some_and(Standby::is_ready) => advice!(
+                "start its standby with {}, {}, or {}",
+                Remedy::OperateStandby { vm, operation: RemedyOperation::UnplannedFailover },
+                restore,
+                forget
             ),
-            (None, Some(_)) => format!("{restore}, or {forget}"),
+            (None, Some(_)) => advice!("{}, or {}", restore, forget),
             (None, None) => forget,
         };
         Finding::new(Condition::Gone, format!("has been on no host for {passed}; {newest}"), next)
@@ -419,18 +417,19 @@ impl<'s> ProtectionEvaluator<'s> {
             self.ago(*at_ms),
             self.newest(subject)
         );
-        let (edit, vm) =
-            (format!("outrider group edit {}", quote(&former.name)), subject.argument());
-        let next = format!(
-            "add it again with `{edit} --vm {vm}`, or confirm that it has left with `{edit} --remove-vm {vm}`"
+        let (group, vm) = (former.name.clone(), subject.argument());
+        let next = advice!(
+            "add it again with {}, or confirm that it has left with {}",
+            Remedy::AddToGroup { group: Some(group.clone()), vm: vm.clone() },
+            Remedy::LeaveGroup { group, vm }
         );
         Some(Finding::new(condition, why, next).alarm(AlarmCode::BackupMissing))
     }
 
     fn ungrouped(&self, subject: &Subject<'_>) -> Finding {
         let why = format!("is in no protection group; {}", self.newest(subject));
-        let next =
-            format!("add it to a group: `outrider group edit GROUP --vm {}`", subject.argument());
+        let add = Remedy::AddToGroup { group: None, vm: subject.argument() };
+        let next = advice!("add it to a group: {}", add);
 
         Finding::new(Condition::Ungrouped, why, next)
     }

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use outrider_api as api;
+use outrider_api::{Advice, Remedy, RemedySetting, advice};
 use outrider_postgres::RecoveryWindow;
 use outrider_proto::ids::VmKey;
-use outrider_proto::rpc;
-use outrider_proto::shell::quote;
 pub use outrider_proto::workload::Objective;
 use outrider_state::State;
 use outrider_state::groups::Group;
@@ -133,7 +133,7 @@ impl Protection {
         group: &Group,
         since_ms: u64,
         now_ms: u64,
-    ) -> Option<(String, String)> {
+    ) -> Option<(String, Advice)> {
         let (goals, time) = (group.objectives, self.time_of(fact));
         let age = now_ms.saturating_sub(time.unwrap_or(since_ms));
         let too_old = |what: &str, limit: u64| {
@@ -146,22 +146,24 @@ impl Protection {
                 None => format!("it has no {what}"),
             })
         };
-        let edit = |flag: &str| format!("`outrider group edit {} {flag}`", quote(&group.name));
+        let edit =
+            |setting| Remedy::EditGroup { group: group.name.clone(), only_for: None, setting };
         match fact {
             Objective::Point => too_old("recovery point", goals.max_point_age_ms).map(|why| {
                 if self.recovery.windows.is_empty() {
-                    (why, format!("back it up more often with {}", edit("--schedule RULE")))
+                    (why, advice!("back it up more often with {}", edit(RemedySetting::Schedule)))
                 } else {
                     let next = "set `archive_timeout` below the objective, and run `outrider \
                                 postgres check` on its server";
-                    (why, next.to_owned())
+                    (why, next.into())
                 }
             }),
             Objective::Copy => too_old("off-site copy", goals.max_copy_age_ms).map(|why| {
-                (why, "check the copy policies of its group with `outrider target list`".to_owned())
+                (why, advice!("check the copy policies of its group with {}", Remedy::ListTargets))
             }),
             Objective::Restore => too_old("proven restore", goals.max_restore_age_ms).map(|why| {
-                (why, format!("schedule test restores with {}", edit("--test-restore-every TIME")))
+                let schedule = edit(RemedySetting::TestRestoreEvery);
+                (why, advice!("schedule test restores with {}", schedule))
             }),
             Objective::Immutability => {
                 let period = goals.min_immutability_ms;
@@ -184,7 +186,7 @@ impl Protection {
                     (
                         why,
                         "lock its copies with `outrider target edit NAME --immutable-for TIME`"
-                            .to_owned(),
+                            .into(),
                     )
                 })
             }
@@ -192,7 +194,7 @@ impl Protection {
     }
 }
 
-impl From<&Protection> for rpc::RecoveryStatus {
+impl From<&Protection> for api::RecoveryStatus {
     fn from(vm: &Protection) -> Self {
         let [point_unix_ms, copy_unix_ms, immutable_until_unix_ms, restored_unix_ms] =
             Objective::ALL.map(|fact| vm.time_of(fact).unwrap_or(0));
@@ -202,7 +204,7 @@ impl From<&Protection> for rpc::RecoveryStatus {
             copy_target: vm.recovery.copy_target.clone(),
             immutable_until_unix_ms,
             restored_unix_ms,
-            windows: Vec::from_iter(vm.recovery.windows.iter().map(|it| rpc::RecoveryWindow {
+            windows: Vec::from_iter(vm.recovery.windows.iter().map(|it| api::RecoveryWindow {
                 target: it.target.clone(),
                 from_unix_ms: it.from_unix_ms,
                 until_unix_ms: it.until_unix_ms,
@@ -214,8 +216,8 @@ impl From<&Protection> for rpc::RecoveryStatus {
 }
 
 /// The totals of those VMs that need backups.
-pub fn summary<'p>(vms: impl IntoIterator<Item = &'p Protection>) -> rpc::RecoverySummary {
-    let (mut count, mut totals) = (0, [rpc::RecoveryCoverage::default(); 4]);
+pub fn summary<'p>(vms: impl IntoIterator<Item = &'p Protection>) -> api::RecoverySummary {
+    let (mut count, mut totals) = (0, [api::RecoveryCoverage::default(); 4]);
     for vm in vms.into_iter().filter(|vm| vm.condition.needs_backups()) {
         count += 1;
         for (fact, total) in Objective::ALL.into_iter().zip(&mut totals) {
@@ -230,7 +232,7 @@ pub fn summary<'p>(vms: impl IntoIterator<Item = &'p Protection>) -> rpc::Recove
         }
     }
     let [point, copy, immutability, restore] = totals.map(Some);
-    rpc::RecoverySummary { vms: count, point, copy, immutability, restore }
+    api::RecoverySummary { vms: count, point, copy, immutability, restore }
 }
 
 #[cfg(test)]

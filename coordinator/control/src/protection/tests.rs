@@ -1,5 +1,6 @@
 //! Tests the protection of VMs for given states and times.
 
+use outrider_api::{Remedy, RemedyVm};
 use outrider_proto::model::OmittedDisk;
 use outrider_proto::time::{DAY_MS, HOUR_MS, MINUTE_MS};
 use outrider_state::conditions::ConditionUpdate;
@@ -82,12 +83,12 @@ fn a_point_that_lacks_a_disk_or_the_vm_does_not_protect_even_if_the_group_accept
     let point = change_point(&mut w, &vm, |point| point.omitted.push(shared));
     assert_eq!(verdict(&w, &vm), (Condition::Incomplete, vec![AlarmCode::BackupIncomplete]));
     assert_eq!(seen(&w, &vm).why, "is backed up without 1 of its disks");
-    assert_eq!(flaws::obstacles(&w.state, &point, &[]), [""; 0]);
+    assert_eq!(flaws::obstacles(&w.state, &point, &[]), []);
     assert_eq!(flaws::warnings(&w.state, &point).len(), 1);
 
     let point = change_point(&mut w, &vm, |point| point.content = "libvirt".to_owned().into());
     assert_eq!(verdict(&w, &vm), (Condition::DisksOnly, vec![AlarmCode::BackupIncomplete]));
-    assert!(flaws::obstacles(&w.state, &point, &[])[0].contains("outrider export --point"));
+    assert!(flaws::obstacles(&w.state, &point, &[])[0].text.contains("outrider export --point"));
 
     let policy =
         BackupPolicy { every_ms: DAY_MS, accept_incomplete: true, ..BackupPolicy::default() };
@@ -110,7 +111,7 @@ fn no_vm_is_protected_while_all_replicas_of_some_data_are_offline() {
         ProtectionSummary { vms: 1, protected: 0, without_point: 0, severity: Severity::Critical };
     assert_eq!(ProtectionSummary::of(overview.vms.values()), summary);
     let obstacles = flaws::obstacles(&w.state, w.state.history(&vm)[0], &outage);
-    assert!(obstacles[0].contains("start s1, s2, s3"), "{obstacles:?}");
+    assert!(obstacles[0].text.contains("start s1, s2, s3"), "{obstacles:?}");
 }
 
 #[test]
@@ -322,7 +323,10 @@ fn no_backup_is_advised_for_a_vm_whose_first_backup_is_running() {
     assert_eq!(seen(&w, &new).severity(), Severity::Warning, "no run was due yet");
     let (job, _) = w.leased(&new, "hv1");
     let found = seen(&w, &new);
-    assert!(found.why.ends_with("under way") && found.next.contains(&job.to_string()), "{found:?}");
+    assert!(
+        found.why.ends_with("under way") && found.next.text.contains(&job.to_string()),
+        "{found:?}"
+    );
 }
 
 #[test]
@@ -469,7 +473,7 @@ fn a_vm_with_the_identity_of_another_one_is_an_alarm_and_gets_no_work() {
         (found.condition, found.alarm),
         (Condition::Failing, Some(AlarmCode::BackupFailing))
     );
-    assert!(found.why.ends_with("UUID of another VM") && found.next.starts_with("start it"));
+    assert!(found.why.ends_with("UUID of another VM") && found.next.text.starts_with("start it"));
     assert!(!w.state.vms[&vm].is_workable());
     w.apply(Change::VmGone { vm: vm.clone() });
     assert!(!w.state.vms.contains_key(&vm), "it left nothing");
@@ -488,7 +492,7 @@ fn a_semicolon_in_the_cause_of_a_blocker_does_not_begin_its_remedy() {
 
     let found = seen(&w, &vm);
     assert!(found.why.ends_with(r#""web; old""#), "{}", found.why);
-    assert_eq!(found.next, "start it with its own");
+    assert_eq!(found.next.text, "start it with its own");
 }
 
 #[test]
@@ -509,8 +513,11 @@ fn a_vm_that_left_its_group_behind_in_another_cluster_is_an_alarm_until_it_has_i
         (found.condition, found.alarm),
         (Condition::Ungrouped, Some(AlarmCode::BackupMissing))
     );
-    assert!(found.why.contains("group \"daily\"") && found.next.contains(&command), "{found:?}");
-    assert!(seen(&w, &old).next.contains(&command), "{:?}", seen(&w, &old));
+    assert!(
+        found.why.contains("group \"daily\"") && found.next.text.contains(&command),
+        "{found:?}"
+    );
+    assert!(seen(&w, &old).next.text.contains(&command), "{:?}", seen(&w, &old));
     w.apply(Change::InheritVm { vm: new.clone(), from: old });
     assert_eq!(seen(&w, &new).condition, Condition::Protected);
 }
@@ -579,4 +586,18 @@ fn a_vm_that_is_being_replaced_is_not_called_lost_and_one_that_cannot_return_is_
     w.apply(Change::Cancel { job, by: "ann".into() });
     attempt(&mut w, job, AttemptReport::default(), None);
     assert_eq!(verdict(&w, &vm), (Condition::Failing, vec![AlarmCode::BackupStopped]));
+}
+
+#[test]
+fn no_name_of_a_vm_adds_a_remedy_or_turns_one_to_another_vm() {
+    let mut w = World::new();
+    let (vm, other) = (w.vm(1, "hv1"), w.vm(2, "hv1"));
+    let with_command = "x` `outrider group edit lab --vm vm2` `";
+
+    for (name, by_name) in [(with_command, true), ("--wait", false), (&other.to_string(), false)] {
+        w.apply(Change::VmSeen(sighting(&vm, name).into()));
+
+        let own = RemedyVm { id: vm.to_string(), name: name.to_owned(), by_name };
+        assert_eq!(seen(&w, &vm).next.remedies, [Remedy::AddToGroup { group: None, vm: own }]);
+    }
 }

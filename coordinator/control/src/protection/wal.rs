@@ -1,5 +1,6 @@
 //! Judges the log of a database: whether it leads from the newest base backup to the present.
 
+use outrider_api::{Advice, Remedy, advice};
 use outrider_postgres::{ArchiveFault, WalArchive};
 use outrider_proto::ids::VmKey;
 use outrider_state::State;
@@ -25,15 +26,14 @@ pub(super) fn stopped(state: &State, database: &VmKey) -> Option<Finding> {
 pub(super) fn never_archived(
     state: &State,
     newest: &Point,
-    accept: Option<impl Fn() -> String>,
+    accept: Option<impl Fn() -> Remedy>,
 ) -> Option<Finding> {
     let base = newest.log.as_ref()?.base().filter(|_| state.log_key(&newest.vm).is_none())?;
     let why = "has base backups of PostgreSQL, but its server has never archived WAL";
-    let mut next = "run `outrider postgres check` on its server".to_owned();
+    let mut next = Advice::from("run `outrider postgres check` on its server");
 
     if base.anchor.is_some() {
-        let command = accept?();
-        next = format!("{next}; if base backups are enough, end the alarm with `{command}`");
+        next = advice!("{}; if base backups are enough, end the alarm with {}", next, accept?());
     }
     Some(Finding::new(Condition::Incomplete, why, next).alarm(AlarmCode::WalStopped))
 }
@@ -52,12 +52,12 @@ pub(super) fn without_agent(state: &State, database: &VmKey, silent: &[String]) 
 pub(super) fn fault(
     archive: &WalArchive,
     newest: &Point,
-    back_up: &str,
+    back_up: Advice,
     now_ms: u64,
 ) -> Option<Finding> {
     let unusable = newest.log_entry().is_none().then_some(ArchiveFault::UnusableBase);
     let fault = archive.fault(now_ms).or(unusable)?;
-    let next = format!("{}, then make a base backup: {back_up}", fault.remedy());
+    let next = advice!("{}, then make a base backup: {}", fault.remedy(), back_up);
     let code = if fault.is_fork() { AlarmCode::WalFork } else { AlarmCode::WalGap };
     Some(Finding::new(Condition::Incomplete, fault.to_string(), next).alarm(code))
 }

@@ -1,13 +1,14 @@
 //! Why a failover to an intact standby would not work, or would not help. Pure.
 
+use outrider_api::{Remedy, RemedyOperation, advice};
 use outrider_proto::ids::VmKey;
-use outrider_proto::shell::quote;
 use outrider_proto::windows_names::WindowsPath;
 use outrider_state::State;
 use outrider_state::standby::Standby;
 
 use super::problems::{ABSENCE_GRACE_MS, Problem, Subject};
 use crate::instances::{Instances, present};
+use crate::remedies::vm_by_id;
 
 impl Subject<'_> {
     /// The original was deleted, so a failover of its group skips the standby. A VM that has only
@@ -31,10 +32,11 @@ impl Subject<'_> {
             return None;
         };
 
-        let next = format!(
-            "delete the standby with `outrider standby remove --vm {0}`, or start it with \
-             `outrider standby failover --unplanned --vm {0}`",
-            quote(vm)
+        let remedy = |operation| Remedy::OperateStandby { vm: vm_by_id(state, vm), operation };
+        let next = advice!(
+            "delete the standby with {}, or start it with {}",
+            remedy(RemedyOperation::Remove),
+            remedy(RemedyOperation::UnplannedFailover)
         );
         Some(("orphaned", what, next))
     }
@@ -47,14 +49,14 @@ impl Subject<'_> {
              which leaves the disks",
             standby.host
         );
-        Some(("misplaced", stray_warning(state, standby)?, next))
+        Some(("misplaced", stray_warning(state, standby)?, next.into()))
     }
 
     /// The standby is not where its policy wants it, or would be lost with its original.
     pub(super) fn place_problem(&self) -> Option<Problem> {
-        let Self { state, vm, standby, name, .. } = *self;
+        let Self { state, vm, standby, .. } = *self;
         let policy = state.standby_policy(vm)?;
-        let rebuild = format!("have it built anew with `outrider standby remove --vm {name}`");
+        let rebuild = advice!("have it built anew with {}", self.remedy(RemedyOperation::Remove));
 
         if !policy.hosts.contains(&standby.host) {
             let what = format!(
@@ -63,15 +65,15 @@ impl Subject<'_> {
                 policy.hosts.join(", ")
             );
             let next =
-                format!("{rebuild}, or add that host with `outrider standby edit --to-host`");
+                advice!("{}, or add that host with `outrider standby edit --to-host`", rebuild);
             return Some(("misplaced", what, next));
         }
 
         let volume = shared_volume(state, vm, standby)?;
         let what = format!("it is on {volume} with its original, so one failure would take both");
-        let next = format!(
-            "choose another place with `outrider standby edit --to-host` or `--volume`, and \
-             {rebuild}"
+        let next = advice!(
+            "choose another place with `outrider standby edit --to-host` or `--volume`, and {}",
+            rebuild
         );
         Some(("misplaced", what, next))
     }

@@ -1,5 +1,9 @@
 //! Finds the most serious problem of one standby, and its remedy. Pure.
 
+use outrider_api::RemedyOperation::{
+    Failback, ForcedFailover, Remove, Resync, Test, Undo, UnplannedFailover, Update,
+};
+use outrider_api::{Advice, Remedy, RemedyOperation, RemedyVm, advice};
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::rpc::{StandbyOperation, StandbyPhase};
 use outrider_state::State;
@@ -10,12 +14,13 @@ use super::sides::{
 };
 use super::stalls::MAX_STALL_MS;
 use crate::instances::present;
+use crate::remedies::show_job;
 
 /// A VM that migrates may be paused, or on no host, for a moment.
 pub(super) const ABSENCE_GRACE_MS: u64 = 10_000;
 
 /// The state of a standby that needs an operator, what is wrong, and the remedy.
-pub(super) type Problem = (&'static str, String, String);
+pub(super) type Problem = (&'static str, String, Advice);
 
 /// A standby that is being judged.
 #[derive(Clone, Copy)]
@@ -25,11 +30,15 @@ pub(super) struct Subject<'a> {
     pub(super) vm: &'a VmKey,
     pub(super) standby: &'a Standby,
     /// How an advised command names the VM.
-    pub(super) name: &'a str,
+    pub(super) named: &'a RemedyVm,
     pub(super) now_ms: u64,
 }
 
 impl Subject<'_> {
+    pub(super) fn remedy(&self, operation: RemedyOperation) -> Remedy {
+        Remedy::OperateStandby { vm: self.named.clone(), operation }
+    }
+
     /// The most serious problem of a standby.
     pub(super) fn problem(&self, lag_ms: u64) -> Option<Problem> {
         let Self { standby, .. } = *self;
@@ -58,7 +67,6 @@ impl Subject<'_> {
     /// Both sides are running, neither is, or the original is half written.
     fn switch_problem(&self) -> Option<Problem> {
         let Self { state, vm, standby, .. } = *self;
-        let name = self.name;
         if standby.failover.is_some() && is_running(state, vm) {
             let host = super::plan::host_of(state, vm)?;
             let what = format!(
@@ -66,21 +74,24 @@ impl Subject<'_> {
                  is not backed up"
             );
             let next = match standby.active() {
-                None => "turn the original off, and delete it".to_owned(),
-                Some(_) if standby.overwritten.is_some() => format!(
-                    "turn the original off, because a failback has begun to replace its \
-                     data; then repeat `outrider standby failback --vm {name}`"
+                None => "turn the original off, and delete it".into(),
+                Some(_) if standby.overwritten.is_some() => advice!(
+                    "turn the original off, because a failback has begun to replace its data; \
+                     then repeat {}",
+                    self.remedy(Failback)
                 ),
                 Some(_) if is_standby_off(state, standby) || is_standby_gone(state, standby) => {
-                    format!(
-                        "the standby is not running: keep the original and its data with `outrider \
-                     standby undo --vm {name}`, or turn the original off"
+                    advice!(
+                        "the standby is not running: keep the original and its data with {}, or \
+                         turn the original off",
+                        self.remedy(Undo)
                     )
                 }
-                Some(_) => format!(
-                    "turn the original off; then keep the standby's data with `outrider standby \
-                     failback --vm {name}`, or the original's with `outrider standby undo \
-                     --vm {name}`"
+                Some(_) => advice!(
+                    "turn the original off; then keep the standby's data with {}, or the \
+                     original's with {}",
+                    self.remedy(Failback),
+                    self.remedy(Undo)
                 ),
             };
             return Some(("split-brain", what, next));
@@ -93,7 +104,7 @@ impl Subject<'_> {
                 moved.vm.name,
                 moved.place()
             );
-            return Some(("split-brain", what, "turn that VM off".to_owned()));
+            return Some(("split-brain", what, "turn that VM off".into()));
         }
 
         if standby.operation.as_ref().is_some_and(|operation| !operation.kind.is_routine()) {
@@ -103,22 +114,25 @@ impl Subject<'_> {
             return Some(problem);
         }
         if let Some(cause) = self.outage_cause() {
-            let undo = format!("`outrider standby undo --vm {name}`");
+            let undo = self.remedy(Undo);
 
             // Someone may have started it by hand, which no inventory shows.
             if standby.active().is_none() && standby.report.phase() == StandbyPhase::Changed {
                 let what =
                     format!("the original is off, and the standby has not taken over: {cause}");
-                let next = format!("{}; or start the original with {undo}", self.forced_failover());
+                let next =
+                    advice!("{}; or start the original with {}", self.forced_failover(), undo);
                 return Some(("interrupted", what, next));
             }
 
-            let start = format!("`outrider standby failover --unplanned --vm {name}`");
+            let start = self.remedy(UnplannedFailover);
             let next = match standby.active() {
-                None => format!("start the original with {undo}, or the standby with {start}"),
-                Some(_) => format!(
-                    "start the standby with {start}, or the original, without the standby's \
-                     changes, with {undo}"
+                None => advice!("start the original with {}, or the standby with {}", undo, start),
+                Some(_) => advice!(
+                    "start the standby with {}, or the original, without the standby's changes, \
+                     with {}",
+                    start,
+                    undo
                 ),
             };
             let what = format!("neither the original nor the standby is running: {cause}");
@@ -128,38 +142,38 @@ impl Subject<'_> {
         standby.active()?;
         let what = "a failback has begun to replace the original's data, so the original \
                     must stay off";
-        let next = format!(
-            "repeat `outrider standby failback --vm {name}`, or end the failover with `undo` or \
-             `commit`"
+        let next = advice!(
+            "repeat {}, or end the failover with `undo` or `commit`",
+            self.remedy(Failback)
         );
         standby.overwritten.map(|_| ("failed-over", what.to_owned(), next))
     }
 
     /// How a standby that was changed outside Outrider takes over.
-    fn forced_failover(&self) -> String {
-        format!(
-            "to keep the standby's changes, shut it down if it is running, and start it with \
-             `outrider standby failover --unplanned --force --vm {}`",
-            self.name
+    fn forced_failover(&self) -> Advice {
+        advice!(
+            "to keep the standby's changes, shut it down if it is running, and start it with {}",
+            self.remedy(ForcedFailover)
         )
     }
 
     /// A standby that has taken over, and was then lost or deleted.
     fn missing_standby(&self) -> Option<Problem> {
-        let Self { state, standby, name, now_ms, .. } = *self;
+        let Self { state, standby, now_ms, .. } = *self;
         let active = standby.active()?;
         if state.is_standby_lost(standby) && !is_running(state, active) {
             let what =
                 "the VM was failed over, and was then lost with the standby's host".to_owned();
             let next = if is_original_newest(state, self.vm) {
-                format!(
-                    "the standby was never backed up, so run `outrider standby undo --vm {name}`, \
-                     which starts the original with its own data"
+                advice!(
+                    "the standby was never backed up, so run {}, which starts the original with \
+                     its own data",
+                    self.remedy(Undo)
                 )
             } else {
-                format!(
-                    "run `outrider standby failback --vm {name}`, which starts the original with \
-                     the data of the last backup"
+                advice!(
+                    "run {}, which starts the original with the data of the last backup",
+                    self.remedy(Failback)
                 )
             };
             return Some(("interrupted", what, next));
@@ -169,11 +183,11 @@ impl Subject<'_> {
         (is_standby_gone(state, standby) && now_ms.abs_diff(gone_ms) > ABSENCE_GRACE_MS).then(
             || {
                 let what = "the VM was failed over, but no host reports the standby now".to_owned();
-                let next = format!(
-                    "check host {}; if the standby was deleted, start the original with `outrider \
-                 standby undo --vm {name}`, and restore the newer data from the standby's \
-                 recovery points",
-                    standby.host
+                let host = &standby.host;
+                let next = advice!(
+                    "check host {host}; if the standby was deleted, start the original with {}, \
+                     and restore the newer data from the standby's recovery points",
+                    self.remedy(Undo)
                 );
                 ("interrupted", what, next)
             },
@@ -190,14 +204,14 @@ impl Subject<'_> {
         });
 
         let what = format!("the original may start with its host: {}", failure_of(fencing)?);
-        let next = format!("turn off the original's automatic start on host {host}");
+        let next = advice!("turn off the original's automatic start on host {host}");
         Some((if failover.is_permanent { "permanent" } else { "failed-over" }, what, next))
     }
 
     /// A switch that has shut a side down, and whose next job no host takes. Without a job of its
     /// own, it waits for those of the other VMs that switch with it.
     fn stalled_switch(&self) -> Option<Problem> {
-        let Self { state, vm, standby, name, .. } = *self;
+        let Self { state, vm, standby, .. } = *self;
         let operation =
             standby.operation.as_ref().filter(|operation| operation.is_in_downtime())?;
         if is_running(state, standby.active().unwrap_or(vm)) {
@@ -211,16 +225,14 @@ impl Subject<'_> {
             all.filter(|peer| peer.id == operation.id).find_map(|peer| self.stalled_job(peer))?
         };
 
-        let what = format!(
-            "no host reports the VM as running, and its {} makes no progress",
-            operation.kind
-        );
-        let next = format!(
-            "`outrider job show {job}` says what it waits for; if the original's host is lost, \
-             make sure that the VM is off there, and run `outrider standby failover --unplanned \
-             --vm {name}`; otherwise cancel each job that `outrider standby show {name}` names \
-             until the {} has ended, and start a side",
-            operation.kind
+        let (kind, name) = (operation.kind, self.named.quoted());
+        let what = format!("no host reports the VM as running, and its {kind} makes no progress");
+        let next = advice!(
+            "{} says what it waits for; if the original's host is lost, make sure that the VM is \
+             off there, and run {}; otherwise cancel each job that `outrider standby show {name}` \
+             names until the {kind} has ended, and start a side",
+            show_job(job),
+            self.remedy(UnplannedFailover)
         );
         Some(("interrupted", what, next))
     }
@@ -282,7 +294,6 @@ impl Subject<'_> {
     /// What keeps an idle standby from being updated or started.
     fn copy_problem(&self) -> Option<Problem> {
         let Self { state, vm, standby, .. } = *self;
-        let name = self.name;
         let host = &standby.host;
         let detail = &standby.report.detail;
         let is_held = state
@@ -294,33 +305,29 @@ impl Subject<'_> {
             StandbyPhase::Changed => (
                 "changed",
                 format!("the standby is no longer updated, because {detail}"),
-                format!(
-                    "{}; to discard them, run `outrider standby resync --vm {name}`",
-                    self.forced_failover()
-                ),
+                advice!("{}; to discard them, run {}", self.forced_failover(), self.remedy(Resync)),
             ),
             StandbyPhase::Broken => (
                 "broken",
                 detail.clone(),
-                format!(
-                    "correct the problem on host {host}, or have the standby built anew with \
-                     `outrider standby remove --vm {name}`; add --force if its files are gone"
+                advice!(
+                    "correct the problem on host {host}, or have the standby built anew with {}; \
+                     add --force if its files are gone",
+                    self.remedy(Remove)
                 ),
             ),
             _ if state.standby_policy(vm).is_none() => (
                 "detached",
                 "the VM's group has no standby policy, so the standby is no longer updated".into(),
-                format!(
-                    "run `outrider standby remove --vm {name}`, or `outrider standby enable` for \
-                     the group"
-                ),
+                advice!("run {}, or `outrider standby enable` for the group", self.remedy(Remove)),
             ),
             _ if super::plan::host_of(state, vm) == Some(host) => (
                 "same-host",
                 format!("the original is on host {host}, too, so one failure would take both"),
-                format!(
-                    "move the original to another host, or have the standby built elsewhere with \
-                     `outrider standby remove --vm {name}`"
+                advice!(
+                    "move the original to another host, or have the standby built elsewhere \
+                     with {}",
+                    self.remedy(Remove)
                 ),
             ),
             _ if is_held => (
@@ -328,9 +335,9 @@ impl Subject<'_> {
                 "Outrider has detected an unusual change of the VM, and has stopped updating the \
                  standby; you can still fail over to its current recovery point"
                     .into(),
-                format!(
-                    "if the VM's newest data is sound, run `outrider vm clear-change {name} \
-                     --expected`"
+                advice!(
+                    "if the VM's newest data is sound, run {}",
+                    Remedy::ClearChange { vm: self.named.clone(), expected: true }
                 ),
             ),
             _ => return None,
@@ -348,26 +355,25 @@ impl Subject<'_> {
             None => return None,
         };
 
-        let next = format!(
-            "check host {}, and run `outrider standby update --vm {}`",
-            standby.host, self.name
-        );
+        let host = &standby.host;
+        let next = advice!("check host {host}, and run {}", self.remedy(Update));
         Some(("lagging", what, next))
     }
 
     /// The standby holds a suspect point, and no update is going to replace it.
     fn suspect_point(&self) -> Option<Problem> {
-        let Self { state, vm, standby, name, .. } = *self;
+        let Self { state, vm, standby, .. } = *self;
         let suspicion = state.suspicion(super::wanted_point(state, vm, standby)?)?;
         let what = format!("the standby's recovery point is suspect: {suspicion}");
-        Some(("lagging", what, format!("check the VM, and run `outrider backup run --vm {name}`")))
+        let back_up = Remedy::BackUp { vm: self.named.clone() };
+        Some(("lagging", what, advice!("check the VM, and run {}", back_up)))
     }
 
     /// A failover would bring back what a restore of the original has discarded.
     fn rolled_back_point(&self) -> Option<Problem> {
-        let Self { state, vm, standby, name, .. } = *self;
+        let Self { state, vm, standby, .. } = *self;
         state.is_rolled_back(vm, super::wanted_point(state, vm, standby)?).then(|| {
-            let next = format!("run `outrider backup run --vm {name}`");
+            let next = advice!("run {}", Remedy::BackUp { vm: self.named.clone() });
             ("lagging", super::plan::ROLLED_BACK.to_owned(), next)
         })
     }
@@ -382,8 +388,8 @@ impl Subject<'_> {
         Some(("test-failed", failure_of(self.standby.last_test.as_ref())?, self.test_again()))
     }
 
-    fn test_again(&self) -> String {
-        format!("correct the problem, and run `outrider standby test --vm {}`", self.name)
+    fn test_again(&self) -> Advice {
+        advice!("correct the problem, and run {}", self.remedy(Test))
     }
 }
 

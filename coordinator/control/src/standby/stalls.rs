@@ -89,6 +89,9 @@ pub(super) fn storage_problem(state: &State, live: &LeaderFacts) -> String {
             live.write_outage.join(", ")
         )
     } else {
-        format!("the storage nodes are offline: {}", outage_remedy(state, &live.storage_outage))
+        format!(
+            "the storage nodes are offline: {}",
+            outage_remedy(state, &live.storage_outage).text
+        )
     }
 }

@@ -1,6 +1,7 @@
 mod last_clean;
 
 use outrider_proto::ids::CleanupTaskId;
+use outrider_state::inventory::arguments::VmArguments;
 use outrider_state::jobs::{AttemptReport, Restore};
 use outrider_state::offsite::PointVerdict;
 use outrider_state::points::CommitProposal;
@@ -10,6 +11,7 @@ use outrider_state::{Change, Outcome};
 
 use super::*;
 use crate::alarm_rules::unusual_change::{alarms, unfinished_checks};
+use crate::protection::damage::advice_to_repair;
 use crate::standby::wanted_point;
 
 const GIB: u64 = 1 << 30;
@@ -208,7 +210,8 @@ fn an_earlier_point_stays_while_the_held_one_is_damaged() {
         guest.back_up(GIB, 0);
     }
     assert!(guest.w.state.points.contains_key(&earlier));
-    let advice = guest.w.state.remedy(&guest.vm, None);
+    let state = &guest.w.state;
+    let advice = advice_to_repair(state, &guest.vm, None, &VmArguments::of(state)).text;
     assert!(advice.contains("--before-change") && !advice.contains("point delete"), "{advice}");
 
     guest.clear(false);

@@ -7,7 +7,6 @@
 
 use outrider_proto::error_code;
 use outrider_proto::ids::{CleanupTaskId, JobId, VmKey};
-use outrider_proto::shell::quote;
 
 use crate::jobs::JobEnd;
 use crate::jobs::cleanup::{CleanupState, CleanupTask};
@@ -32,14 +31,6 @@ impl OrphanedCheckpoint<'_> {
         format!(
             "the VM went while the checkpoint {:?} of job {} was there, and no host of {:?} and no cluster database knows it any more; what it wrote since lies in .avhdx files beside its disks",
             self.task.checkpoint_name, self.task.job, self.vm.realm
-        )
-    }
-
-    /// What the operator should do.
-    pub fn next(&self) -> String {
-        format!(
-            "if it was deleted on purpose, remove its files from the volume; to keep its disks, merge the .avhdx into its parent first (Edit Disk). Then confirm with `outrider vm settle {}`. If it was exported, its cleanup task is open again when it is imported",
-            quote(self.vm)
         )
     }
 }

@@ -22,12 +22,24 @@ impl<'s> VmArguments<'s> {
 
     /// The name of a VM if it can mean no other one, and else its id. It is quoted for a shell.
     pub fn get(&self, key: &VmKey) -> String {
-        let ambiguous_names = self.ambiguous_names.get_or_init(|| ambiguous_names(self.state));
+        self.name(key).filter(|_| self.is_by_name(key)).map_or_else(|| quote(key), quote)
+    }
 
-        match self.state.vms.get(key) {
-            Some(vm) if is_primary(key) && !ambiguous_names.contains(&vm.name) => quote(&vm.name),
-            _ => quote(key),
-        }
+    pub fn name(&self, key: &VmKey) -> Option<&'s str> {
+        self.state.vms.get(key).map(|vm| vm.name.as_str())
+    }
+
+    /// Whether the name of a VM can be taken for no other VM, no id and no option.
+    pub fn is_by_name(&self, key: &VmKey) -> bool {
+        let ambiguous_names = self.ambiguous_names.get_or_init(|| ambiguous_names(self.state));
+        let is_clear = |name: &str| {
+            !ambiguous_names.contains(name)
+                && !name.starts_with("--")
+                && name != "-h"
+                && name.parse::<VmKey>().is_err()
+        };
+
+        is_primary(key) && self.name(key).is_some_and(is_clear)
     }
 }
 
@@ -61,5 +73,16 @@ mod tests {
         world.apply(Change::VmGone { vm: namesake.clone() });
         world.apply(Change::ForgetVm { vm: namesake });
         assert_eq!((world.state.vms.len(), argument(&world)), (1, quote(&vm)));
+    }
+
+    #[test]
+    fn a_vm_whose_name_looks_like_an_option_or_an_id_is_named_by_its_id() {
+        let mut world = World::new();
+        let (vm, other) = (world.vm(1, "hv1"), world.vm(2, "hv1"));
+
+        for name in ["--wait", "-h", &other.to_string()] {
+            world.apply(Change::VmSeen(sighting(&vm, name).into()));
+            assert_eq!(VmArguments::of(&world.state).get(&vm), quote(&vm), "{name}");
+        }
     }
 }

@@ -2,7 +2,6 @@
 //! data folder looks like that of a new one.
 
 use outrider_proto::ids::NodeIncarnation;
-use outrider_proto::shell::quote;
 use serde::{Deserialize, Serialize};
 
 use super::StorageState;
@@ -40,10 +39,9 @@ impl StorageState {
         if self.awaits_disk(node) { "empty" } else { "offline" }
     }
 
-    /// What to do while a disk is missing. It replaces any advice to give data up, because that disk may
-    /// hold what seems lost.
-    pub fn missing_disk_remedy(&self) -> Option<String> {
-        self.disks.keys().find(|node| self.awaits_disk(node)).map(|node| mount_remedy(node))
+    /// A node whose disk is missing. That disk may hold what seems lost.
+    pub fn node_without_disk(&self) -> Option<&str> {
+        self.disks.keys().map(String::as_str).find(|node| self.awaits_disk(node))
     }
 
     /// The nodes that have to confirm the end of a lock and the removal of a point. Those that await their
@@ -111,15 +109,6 @@ pub fn found_empty(node: &str) -> String {
     format!("storage node {node} held data, but has found its data folder empty and takes no data")
 }
 
-/// The question to the operator of such a node.
-pub fn mount_remedy(node: &str) -> String {
-    format!(
-        "is the disk of {node} mounted? Mount it, and the node continues by itself; only if the disk was replaced or is gone for good, \
-         run `outrider storage accept-empty {}`",
-        quote(node)
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::DiskEvent::{AcceptedEmpty, FoundData, FoundEmpty};
@@ -174,7 +163,6 @@ mod tests {
         waits_after(w, "s2", FoundData);
         waits_after(w, "s2", FoundEmpty);
         assert_eq!(w.state.storage.confirming_nodes(), ["s1", "s2", "s3"]);
-        let vm = w.state.vms.keys().next().expect("one");
-        assert_eq!(w.state.remedy(vm, None), mount_remedy("s1"));
+        assert_eq!(w.state.storage.node_without_disk(), Some("s1"));
     }
 }

@@ -40,11 +40,8 @@ fn the_cleanup_task_of_an_absent_vm_is_suspended_its_job_ends_and_its_history_st
     );
     let left = w.state.left_by_deleted();
     assert_eq!(left.iter().map(|l| l.task.id).collect::<Vec<_>>(), [duty]);
-    let alarm = format!("{}: {}; {}", left[0].name, left[0].why(), left[0].next());
-    assert!(
-        alarm.contains("vm1") && alarm.contains("cp a1") && alarm.contains("vm settle"),
-        "{alarm}"
-    );
+    let alarm = format!("{}: {}", left[0].name, left[0].why());
+    assert!(alarm.contains("vm1") && alarm.contains("cp a1"), "{alarm}");
     assert!(!alarm.contains("  "), "{alarm}");
     assert_eq!(w.state.points.len(), 1, "history stays");
     assert!(w.state.vms_to_locate().is_empty() && w.state.failed_cleanups.is_empty());

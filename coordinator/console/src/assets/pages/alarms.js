@@ -6,7 +6,7 @@ import { h } from "../dom.js";
 import { text } from "../form.js";
 import { manualLink } from "../manual.js";
 import { action, badge, may, pageTitle, problem, when } from "../parts.js";
-import { remedies } from "../remedies.js";
+import { remedyButtons } from "../remedies.js";
 import { definePage, frame } from "../routes.js";
 import { t } from "../texts.js";
 import "../texts/alarms.js";
@@ -38,7 +38,7 @@ function row(/** @type {Api.Alarm} */ alarm) {
   return h(
     "li",
     { "data-key": `${code} ${object}` },
-    problem({ level: acknowledged ? "warn" : "bad", what, next, actions: [remedies(next), button] }),
+    problem({ level: acknowledged ? "warn" : "bad", what, next, actions: [remedyButtons(alarm.remedies), button] }),
     h("div", { class: "about" }, manualLink(`reference/alarms#${code}`, h("code", null, code)), place(alarm), acknowledged && [h("span", null, t("alarms.by", { name: acknowledged.by }), " ", when(acknowledged.unix_ms)), h("span", null, acknowledged.note)]),
   );
 }

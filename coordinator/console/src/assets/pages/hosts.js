@@ -142,7 +142,7 @@ export const host = definePage({
   },
   render: ({ host: shown, linked, alarms }) => [
     pageTitle(shown.name),
-    alarms.map(({ what, next }) => problem({ level: "bad", what, next })),
+    alarms.map(({ what, next, remedies }) => problem({ level: "bad", what, next, remedies })),
     facts([
       [t("state"), state(shown)],
       shown.realm !== shown.name && [t("hosts.cluster"), shown.realm],

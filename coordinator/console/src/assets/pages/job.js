@@ -101,10 +101,10 @@ function notices(/** @type {Api.Job} */ job) {
 
 /** Names the point with the state that the job has discarded, and goes back to it. */
 function wayBack(/** @type {Api.Job} */ job) {
-  const { point_id: point, command, replaces, kept_until_unix_ms: until, earlier_point_ids: earlier } = job.way_back;
+  const { point_id: point, power_on: powerOn, replaces, kept_until_unix_ms: until, earlier_point_ids: earlier } = job.way_back;
   const name = job.target_name || job.vm_name;
 
-  const request = { point_id: point, power_on: command.endsWith("--power-on") };
+  const request = { point_id: point, power_on: powerOn };
   const start = () => (job.type === "rollback" ? ask("POST", "/rollbacks", request) : ask("POST", "/restores", { ...request, overwrite: true, replace: replaces, new_guid: replaces !== "" }));
   const submit = async () => (location.hash = jobPage((await start()).job));
   const goBack = () => confirm({ title: t("job.goBackVm", { vm: name }), text: t("job.goBackNote"), name, yes: t("job.goBack"), submit });

@@ -9,7 +9,7 @@ import { helpLink } from "../manual.js";
 import { badge, card, condition, firstSteps, kindTag, may, me, pageTitle, problem, recoverLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
 import { definePage } from "../routes.js";
 import { fabricRecovery, recoveryColumns } from "../recovery.js";
-import { remedies } from "../remedies.js";
+import { remedyButtons } from "../remedies.js";
 import { dayStrip, resultCounts, runTable, zone } from "../run-parts.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
@@ -115,12 +115,15 @@ function isAboutBackups(/** @type {Api.Alarm} */ alarm) {
 }
 
 function objectLink(/** @type {Api.Alarm} */ { object }) {
-  return object.startsWith("vm/") && h("a", { class: "button", href: vmPage(object.slice("vm/".length)) }, t("overview.showVm"));
+  const link = (text, href) => h("a", { class: "button", href }, text);
+  if (object.startsWith("vm/")) return link(t("overview.showVm"), vmPage(object.slice("vm/".length)));
+  const list = { host: "hosts", storage: "storage", target: "targets" }[object.split("/")[0]];
+  return list && link(t(list), `#/${list}`);
 }
 
 function alarmCard(/** @type {Api.Overview} */ { alarms }) {
   const others = alarms.filter((alarm) => !isAboutBackups(alarm));
-  const row = (alarm) => h("li", { "data-key": `${alarm.code} ${alarm.object}` }, problem({ level: alarm.acknowledged ? "plain" : "bad", what: alarm.what, details: alarm.next, actions: [objectLink(alarm), remedies(alarm.next)] }));
+  const row = (alarm) => h("li", { "data-key": `${alarm.code} ${alarm.object}` }, problem({ level: alarm.acknowledged ? "plain" : "bad", what: alarm.what, details: alarm.next, actions: [objectLink(alarm), remedyButtons(alarm.remedies)] }));
   const more = others.length > MAX_CARD_ROWS && h("p", null, h("a", { href: "#/alarms" }, t("showAll", { n: alarms.length })));
   return others.length > 0 && card(h("a", { href: "#/alarms" }, t("alarms")), h("ul", { class: "rows" }, others.slice(0, MAX_CARD_ROWS).map(row)), more);
 }

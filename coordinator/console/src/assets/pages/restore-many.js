@@ -5,9 +5,9 @@ import { confirm } from "../dialog.js";
 import { fill, h } from "../dom.js";
 import { latest } from "../form.js";
 import { bytes, moment, relative } from "../format.js";
-import { badge, failure, field, folded, may, option, optionLabel, pageTitle, problem, runsVms, say } from "../parts.js";
+import { badge, failure, field, folded, may, option, pageTitle, problem, runsVms, say } from "../parts.js";
 import { definePage } from "../routes.js";
-import { restoreEffects, restoreOutline } from "../restore-effects.js";
+import { obstacles, restoreEffects, restoreOutline } from "../restore-effects.js";
 import { discardChoice, riskChoices } from "../restore-risks.js";
 import { t, word } from "../texts.js";
 import "../texts/restore.js";
@@ -31,9 +31,11 @@ export const restoreMany = definePage({
     const mode = () => modes.find((radio) => radio.checked).value;
     const before = h("input", { type: "datetime-local", name: "before" });
     const beforeChange = h("input", { type: "checkbox", name: "before_change" });
-    const start = h("input", { type: "checkbox", name: "start" });
+    const start = h("input", { type: "checkbox", name: "start", "data-option": "power-on" });
+    const copyNames = h("input", { name: "name", required: true, autocomplete: "off", value: t("copyOf", { vm: "*" }) });
+    const namesField = field(t("restore.copyNames"), copyNames);
     const targets = hosts.filter(runsVms).map((host) => h("input", { type: "checkbox", name: "host", value: host.name }));
-    const [folder, network] = ["folder", "switch"].map((name) => h("input", { name, autocomplete: "off" }));
+    const [folder, network] = ["folder", "switch"].map((name) => h("input", { name, autocomplete: "off", "data-option": name === "folder" && "to" }));
     const button = h("button", { type: "submit", disabled: true });
     const [plan, refused] = [h("div", { "aria-live": "polite" }), h("div", { class: "refused" })];
     const risks = riskChoices();
@@ -48,7 +50,7 @@ export const restoreMany = definePage({
         power_on: start.checked,
         folder: folder.value.trim(),
         switches: network.value.trim() ? { "*": network.value.trim() } : {},
-        ...{ lost: {}, copy: { name: t("copyOf", { vm: "*" }), disconnect: true }, replace: { overwrite: true, discard: discard.box.checked } }[mode()],
+        ...{ lost: {}, copy: { name: copyNames.value, disconnect: true }, replace: { overwrite: true, discard: discard.box.checked } }[mode()],
         ...risks.accepted(),
       },
     });
@@ -63,7 +65,7 @@ export const restoreMany = definePage({
         blocked = found.restores?.filter((one) => one.state === "blocked") ?? [];
 
         // Otherwise the plan would replace the healthy VMs, and leave the encrypted ones.
-        const hasChange = blocked.some((one) => one.obstacles.some((text) => text.includes("--before-change")));
+        const hasChange = blocked.some((one) => one.risk_options.includes("before_change"));
         if (hasChange && !hasDecided && !beforeChange.checked) {
           beforeChange.checked = true;
           return changed();
@@ -91,13 +93,16 @@ export const restoreMany = definePage({
       const names = h("p", null, replaced.slice(0, MAX_LISTED).join(", "));
       return confirm({ title: t("restore.replaceMany", { n: replaced.length }), text: t("restore.replaceManyNote"), content: names, name: replaced[0], yes: t("startRestore"), submit: run });
     };
+    const showNames = () => (namesField.hidden = copyNames.disabled = mode() !== "copy");
     const changed = () => {
       fill(refused);
+      showNames();
       // What is started must be what the plan shows.
       button.disabled = true;
       replan(TYPING_PAUSE_MS);
     };
     const advanced = [h("fieldset", null, h("legend", null, t("restore.hosts")), h("div", { class: "chips" }, targets.map((box) => h("label", null, box, box.value)))), field(t("restore.folder"), folder), field(t("restore.switch"), network), discard.label];
+    showNames();
     replan();
     return [
       title,
@@ -109,8 +114,9 @@ export const restoreMany = definePage({
           { class: "panel" },
           tree,
           h("div", { class: "choices", role: "radiogroup", "aria-label": t("where") }, modes.map((radio) => option(radio, word("many", radio.value), word("manyHint", radio.value)))),
+          namesField,
           field(t("restore.before", { zone: Intl.DateTimeFormat().resolvedOptions().timeZone }), before),
-          option(beforeChange, optionLabel(t("restore.beforeChange"), "--before-change")),
+          option(beforeChange, t("restore.beforeChange")),
           option(start, t("restore.startAll")),
           folded(t("advanced"), advanced),
         ),
@@ -133,7 +139,7 @@ function planned(/** @type {Api.BulkRestorePlan} */ { restores, volumes }) {
       null,
       h("div", { class: "spread" }, h("strong", null, one.name || one.vm_name), one.unchecked ? badge("warn", t("restore.unchecked")) : badge(level[one.state] ?? "plain", word("planned", one.state))),
       one.state === "restore" && h("small", { class: "quiet" }, [moment(one.point.taken_unix_ms), one.host, bytes(one.disk_bytes)].join(" · ")),
-      one.obstacles.map((what) => problem({ level: "bad", what })),
+      obstacles(one),
       ["restore", "left out"].includes(one.state) && one.remarks.length > 0 && problem({ what: one.remarks.join(" "), actions: null }),
       one.state === "restore" && one.outline && folded(t("plan"), restoreOutline(one.outline)),
       restoreEffects(one.effects),

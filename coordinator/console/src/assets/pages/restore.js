@@ -8,7 +8,7 @@ import { jobPage } from "../job-parts.js";
 import { badge, diskName, failure, field, folded, may, me, option, pageTitle, pointSelect, problem, prose, restoreTabs, runsVms, unusualChange } from "../parts.js";
 import { definePage } from "../routes.js";
 import { mayRollBack, rollbackButton } from "../remedies.js";
-import { restoreEffects, restoreOutline } from "../restore-effects.js";
+import { obstacles, restoreEffects, restoreOutline } from "../restore-effects.js";
 import { discardChoice, pointDoubt, riskChoices } from "../restore-risks.js";
 import { t } from "../texts.js";
 import "../texts/restore.js";
@@ -69,12 +69,15 @@ function starter(button, refused, call) {
   };
 }
 
+/** The options by which messages name the controls of the form, where their names differ. */
+const OPTIONS = { start: "power-on", role: "highly-available", checkpoints: "with-checkpoints", boot: "boot-check", "discard-state": "discard-saved-state", keep: "keep-replaced", folder: "to" };
+
 function vmForm(/** @type {RestoreSubject} */ subject, instant) {
   const { vm, name, point, hosts } = subject;
   // A machine comes back only as a new VM.
   const isVm = subject.points.some((one) => one.actions.includes("restore_in_place"));
   const lost = subject.lost && isVm;
-  const input = (type, key, attributes) => h("input", { type, name: key, autocomplete: "off", ...attributes });
+  const input = (type, key, attributes) => h("input", { type, name: key, autocomplete: "off", "data-option": OPTIONS[key], ...attributes });
   // The plan chooses the host of a VM, unless the operator does. A machine has none to return to.
   const host = isVm ? h("select", { name: "host" }, h("option", { value: "" }, t("restore.anyHost")), hosts.filter(runsVms).map((one) => h("option", { value: one.name }, one.name))) : hostSelect(subject);
   let plannedHost = vm?.host;
@@ -82,7 +85,7 @@ function vmForm(/** @type {RestoreSubject} */ subject, instant) {
   const copy = input("radio", "place", { value: "copy", checked: !lost });
   const newName = input("text", "name", { required: true, maxlength: 100, value: t("copyOf", { vm: isVm ? name : name.split(":").at(-1) }) });
   const typed = input("text", "confirm");
-  const [start, connect, role, checkpoints, boot, discard, keep] = ["start", "connect", "role", "checkpoints", "boot", "discard", "keep"].map((key) => input("checkbox", key));
+  const [start, connect, role, checkpoints, boot, discard, keep] = ["start", "connect", "role", "checkpoints", "boot", "discard-state", "keep"].map((key) => input("checkbox", key));
   const [folder, network, checkpoint] = ["folder", "switch", "checkpoint"].map((key) => input("text", key));
   const button = h("button", { type: "submit" }, instant ? t("restore.startNow") : t("startRestore"));
   const [plan, refused] = [h("div", { "aria-live": "polite" }), h("div", { class: "refused" })];
@@ -179,7 +182,7 @@ function planned(/** @type {Api.RestorePlan} */ plan, instant) {
     t("planChecks"),
   ];
   return [
-    plan.obstacles.map((what) => problem({ level: "bad", what })),
+    obstacles(plan),
     [plan.unchecked, ...plan.warnings].filter(Boolean).map((what) => problem({ level: "warn", what })),
     h("ul", null, lines.filter(Boolean).map((text) => h("li", null, prose(text)))),
     restoreOutline(plan.outline),

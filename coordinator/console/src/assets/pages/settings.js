@@ -1,7 +1,7 @@
 // Exports the settings, and applies a file of them after a preview.
 import { ask } from "../api.js";
 import { fill, h } from "../dom.js";
-import { action, badge, card, copyable, failure, field, folded, may, option, optionLabel, pageTitle, problem, say } from "../parts.js";
+import { action, badge, card, copyable, failure, field, folded, may, option, pageTitle, problem, say } from "../parts.js";
 import { askingAboutRisk } from "../risk.js";
 import { definePage } from "../routes.js";
 import { supportCard } from "../support.js";
@@ -52,12 +52,15 @@ async function showPlan(outcome, fileName, request) {
   const send = () => askingAboutRisk((isAccepted) => ask("POST", "/settings", { ...request, reduce_protection: isAccepted }));
   const apply = action(t("settings.apply"), async () => fill(outcome, results(await send())), { kind: "primary" });
 
-  const hasLongLock = request.long_lock || plan.objects.some((one) => one.error?.includes("--long-lock"));
+  const hasLongLock = request.long_lock || plan.objects.some((one) => one.option === "long_lock");
   const longLock = h("input", { type: "checkbox", name: "long_lock", checked: request.long_lock });
   longLock.addEventListener("change", () => showPlan(outcome, fileName, { ...request, long_lock: longLock.checked }).catch(say));
 
   const hasChanges = plan.objects.some((one) => one.action !== "keep" && !one.error);
-  fill(outcome, h("h3", null, fileName), results(plan), hasLongLock && option(longLock, optionLabel(t("settings.longLock"), "--long-lock")), hasChanges && h("p", null, apply));
+  const heading = h("h3", null, fileName);
+  fill(outcome, heading, hasLongLock && option(longLock, t("settings.longLock")), hasChanges && h("p", null, apply));
+  // The errors name the box, which must be on the page by then.
+  heading.after(results(plan));
 }
 
 export const settings = definePage({

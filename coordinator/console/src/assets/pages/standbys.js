@@ -5,7 +5,7 @@ import { confirm, dialog } from "../dialog.js";
 import { fill, h } from "../dom.js";
 import { check, choice, lines, text } from "../form.js";
 import { duration } from "../format.js";
-import { action, badge, empty, failure, field, folded, may, option, optionLabel, pageTitle, pointSelect, problem, prose, vmName, when } from "../parts.js";
+import { action, badge, empty, failure, field, folded, may, option, pageTitle, pointSelect, problem, prose, vmName, when } from "../parts.js";
 import { quantity } from "../quantity.js";
 import { definePage, frame } from "../routes.js";
 import { table } from "../table.js";
@@ -38,7 +38,7 @@ async function startPoint(vm) {
   const select = pointSelect(points, safer);
   select.prepend(h("option", { value: "" }, t("standby.noPoint")));
   select.value = "";
-  return { element: field(optionLabel(t("standby.point"), "--point"), select), read: () => select.value };
+  return { element: field(t("standby.point"), select), read: () => select.value };
 }
 
 /** Shows the plan of an operation, and begins it. Routine ones begin at once. */
@@ -46,10 +46,10 @@ async function operate(operation, name, selection) {
   const turnOff = check("turn_off", t("standby.turnOff"));
   const before = text("before", t("standby.before"), "", { type: "datetime-local" });
   const point = selection.vms && operation === "unplanned_failover" ? await startPoint(selection.vms[0].vm) : null;
-  const force = check("force", optionLabel(t("standby.force"), "--force"));
-  const acceptLoss = check("accept_loss", optionLabel(t("standby.acceptLoss"), "--accept-loss"));
-  // Each appears when an obstacle names its option, and then stays.
-  const consents = Object.entries({ "--point": point, "--force": operation === "undo" && force, "--accept-loss": acceptLoss }).flatMap(([flag, part]) => (part ? [{ flag, element: h("div", { hidden: true }, part.element) }] : []));
+  const force = check("force", t("standby.force"));
+  const acceptLoss = check("accept_loss", t("standby.acceptLoss"));
+  // Each appears when it settles an obstacle, and then stays.
+  const consents = Object.entries({ point_id: point, force: operation === "undo" && force, accept_loss: acceptLoss }).flatMap(([key, part]) => (part ? [{ key, element: h("div", { hidden: true }, part.element) }] : []));
   const vms = () => selection.vms?.map((one) => ({ ...one, point_id: point?.read() }));
   const partial = check("partial", t("standby.partial"));
   const host = text("to_host", t("standby.toHost"), "");
@@ -65,8 +65,9 @@ async function operate(operation, name, selection) {
     const { plans } = answer;
     const names = plans.filter((one) => !one.is_possible).map((one) => one.name).join(", ");
     isBlocked = answer.is_blocked;
-    const obstacles = plans.flatMap((one) => one.items).filter((item) => item.kind === "obstacle");
-    for (const { flag, element } of consents) element.hidden &&= !obstacles.some((item) => item.text.includes(flag));
+    // Some obstacles of an undo come from hosts, which do not say what settles them.
+    const keys = plans.filter((one) => !one.is_possible).flatMap((one) => one.option ?? (operation === "undo" ? ["force", "accept_loss"] : []));
+    for (const { key, element } of consents) element.hidden &&= !keys.includes(key);
     fill(plan, "error" in answer ? failure(answer.error) : plans.map((one) => planOf(one, plans.length === 1)));
     fill(verdict, names && plans.length > 1 && badge("bad", isBlocked ? t("standby.blocked", { names }) : t("standby.leftOut", { names })));
     plan.dispatchEvent(new Event("input", { bubbles: true }));
@@ -104,7 +105,7 @@ function operationsOf(/** @type {Api.Standby} */ { state, active_vm: active, hos
 function stateOf(/** @type {Api.Standby} */ { state, problem: what, progress, missing_disks: n, last_operation: last }) {
   const sound = state === "ready" && n === 0 ? "good" : "warn";
   const notes = [n > 0 && t("standby.lacks", { n }), progress ? progress.step : last?.failure && [`${word("standbyAction", last.operation)}, `, when(last.ended_unix_ms), `: ${t("state.failed")} ${last.failure}`], ...(last?.warnings ?? [])];
-  return [badge(what ? "bad" : sound, word("standbyState", state)), notes.map((note) => note && h("small", { class: "quiet next" }, note))];
+  return [badge(what ? "bad" : sound, word("standbyState", state)), notes.map((note) => note && h("small", { class: "quiet next" }, [note].flat().map(prose)))];
 }
 
 function testOf(/** @type {Api.Standby} */ { last_test: test }) {

@@ -80,7 +80,7 @@ export const storageNode = definePage({
   },
   render: ({ node, nodes, waits, alarms }) => [
     pageTitle(node.name),
-    alarms.map(({ what, next }) => problem({ level: "bad", what, next })),
+    alarms.map(({ what, next, remedies }) => problem({ level: "bad", what, next, remedies })),
     waits.map((what) => problem({ level: "warn", what })),
     facts([
       [t("state"), nodeState(node)],

@@ -83,7 +83,7 @@ function gcCard(/** @type {Api.GarbageCollection} */ gc) {
   return card(
     t("storage.gc"),
     h("p", null, word("storage.gc", gc.state), gc.last_unix_ms > 0 && [" · ", t("storage.gcFreed", { bytes: bytes(gc.freed_bytes) }), " ", when(gc.last_unix_ms)]),
-    gc.reason && problem({ what: gc.reason, next: gc.next }),
+    gc.reason && problem({ what: gc.reason, next: gc.next, remedies: gc.remedies }),
     may("admin") && h("p", null, gc.state === "needs confirmation" ? action(t("storage.gcConfirm"), agree) : run),
   );
 }

@@ -65,6 +65,7 @@ addTexts({
   "restore.fileOnlyHint": ["into a folder on a host", "in einen Ordner auf einem Host", "写入主机上的文件夹"],
   "restore.diskNote": ["The disk is written into a new folder. No disk is replaced.", "Der Datenträger wird in einen neuen Ordner geschrieben. Kein Datenträger wird ersetzt.", "磁盘将写入新文件夹，不会替换任何磁盘。"],
   "restore.startMany": ["Restore {n} {n|VM|VMs}", "{n} {n|VM|VMs} wiederherstellen", "恢复 {n} 台虚拟机"],
+  "restore.copyNames": ["Names of the new VMs (* is the name of the original)", "Namen der neuen VMs (* ist der Name des Originals)", "新虚拟机的名称（* 代表原虚拟机的名称）"],
   "restore.startAll": ["Start them afterwards", "Anschließend starten", "恢复后启动"],
   "restore.beforeChange": ["After an unusual change, use the last point before it. Without a time, no other VM is replaced", "Nach einer ungewöhnlichen Änderung den letzten Punkt davor verwenden. Ohne Zeitangabe wird keine andere VM ersetzt", "若有异常变更，使用其之前的最后一个恢复点。未指定时间时，不替换其他虚拟机"],
   "restore.before": ["Use the last recovery points before this time, in {zone} (leave empty for the newest)", "Die letzten Wiederherstellungspunkte vor dieser Zeit verwenden, in {zone} (für die neuesten leer lassen)", "恢复到此时间之前（{zone}）。留空：最新恢复点"],

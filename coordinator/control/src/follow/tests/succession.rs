@@ -31,7 +31,7 @@ fn off(mut instance: VmInstance) -> VmInstance {
 fn alarms(lead: &Lead, vm: &VmKey, silent_hosts: &[String]) -> Vec<(AlarmCode, String)> {
     let overview =
         ProtectionOverview::with_silent_hosts(&lead.w.state, &[], silent_hosts, lead.w.now);
-    overview.vms[vm].alarms().map(|(code, _, next)| (code, next.to_owned())).collect()
+    overview.vms[vm].alarms().map(|(code, _, next)| (code, next.text.clone())).collect()
 }
 
 fn advises_inheriting(alarms: &[(AlarmCode, String)], heir: &VmKey, from: &VmKey) -> bool {

@@ -113,7 +113,7 @@ impl Recovery {
         let others = self.others();
         let alarms = others.iter().flat_map(|vm| overview.vms[vm].alarms());
 
-        alarms.map(|(code, _, next)| (code, next.to_owned())).collect()
+        alarms.map(|(code, _, next)| (code, next.text.clone())).collect()
     }
 
     #[track_caller]

@@ -1,5 +1,6 @@
 //! Judges whether the backups of a VM and of the guest in it together hold every disk.
 
+use outrider_api::{Advice, Remedy, RemedyVm, advice};
 use outrider_proto::ids::PointId;
 use outrider_proto::shell::quote;
 use outrider_proto::source::{guest_realm, is_guest};
@@ -15,7 +16,7 @@ impl ProtectionEvaluator<'_> {
         &self,
         subject: &Subject<'_>,
         point: &Point,
-    ) -> Option<(String, String)> {
+    ) -> Option<(String, Advice)> {
         let missing = point.missing_disks();
         let omitted = missing.len();
         let damaged = missing.iter().filter(|disk| point.has_damaged_volume(&disk.slot)).count();
@@ -26,7 +27,8 @@ impl ProtectionEvaluator<'_> {
             };
             return Some((
                 format!("is backed up with file system errors on {damaged} of its volumes{others}"),
-                format!("`outrider point show {}` shows which, and how to repair them", point.id),
+                format!("`outrider point show {}` shows which, and how to repair them", point.id)
+                    .into(),
             ));
         }
 
@@ -39,14 +41,16 @@ impl ProtectionEvaluator<'_> {
             let is_incomplete = omitted > 0 && !self.omits_only_shared(subject, point);
             return is_incomplete.then(|| remedy(subject, point)).and_then(lacks);
         };
-        let argument = quote(name);
+        let vm = RemedyVm { id: (*name).to_owned(), name: (*name).to_owned(), by_name: true };
+        let back_up = Remedy::BackUp { vm };
         let inside = guest
             .devices
             .as_ref()
             .and_then(|(id, devices)| Some((self.guest_lag(subject, *id)?, devices)));
         let Some((lag, devices)) = inside else {
-            return lacks(format!(
-                "install the agent of {name}, add it to a group, and run `outrider backup run --vm {argument}`"
+            return lacks(advice!(
+                "install the agent of {name}, add it to a group, and run {}",
+                back_up
             ));
         };
         let mut devices = devices.clone();
@@ -56,14 +60,15 @@ impl ProtectionEvaluator<'_> {
         (!uncovered.is_empty()).then(|| match lag {
             Ok(()) => (
                 format!("may have disks that neither its host nor {name} backs up: {uncovered}"),
-                format!(
+                advice!(
                     "`outrider node doctor` there names their volumes; back them up or exclude \
-                     them, and run `outrider backup run --vm {argument}`"
+                     them, and run {}",
+                    back_up
                 ),
             ),
             Err(why) => (
                 format!("relies for {uncovered} on {name}, which {why}"),
-                format!("see `outrider vm show {argument}`"),
+                format!("see `outrider vm show {}`", quote(name)).into(),
             ),
         })
     }
@@ -115,13 +120,13 @@ impl ProtectionEvaluator<'_> {
     }
 }
 
-fn remedy(subject: &Subject<'_>, point: &Point) -> String {
+fn remedy(subject: &Subject<'_>, point: &Point) -> Advice {
     let cure = match point.workload_kind().profile().has_definition {
         true => format!(
             "back them up from inside the guest: `outrider fabric token create --role guest --vm {}`",
-            subject.argument()
+            subject.arguments.get(subject.key)
         ),
         false => "name those that need no backup in `[machine] exclude`".to_owned(),
     };
-    format!("`outrider point show {}` shows which and why; {cure}", point.id)
+    format!("`outrider point show {}` shows which and why; {cure}", point.id).into()
 }

@@ -1,13 +1,14 @@
 //! Judges VMs that run in the place of another instance, or beside it.
 
+use outrider_api::{Remedy, advice};
 use outrider_proto::ids::VmKey;
-use outrider_proto::shell::quote;
 use outrider_state::jobs::{Job, RestorePurpose, Work};
 
 use super::{ProtectionEvaluator, Subject};
 use crate::alarm::AlarmCode;
 use crate::instances::{Instance, InstanceStatus, Instances};
 use crate::protection::{Condition, Finding};
+use crate::remedies::{cancel_job, inherit, show_job};
 use crate::restores::successions;
 
 impl ProtectionEvaluator<'_> {
@@ -30,22 +31,24 @@ impl ProtectionEvaluator<'_> {
             }
             let next = "turn off the one that is out of date; if this is another VM, import it \
                         with a new id";
-            ("runs, too", next.to_owned())
+            ("runs, too", next.into())
         } else if !instances.host_answers(key, vm) {
             let next = "no host of its realm answers: start their agents, or remove hosts that \
                         are lost for good with `outrider host remove`";
-            ("does not run", next.to_owned())
+            ("does not run", next.into())
         } else if self.state.failover_refusal(&twin_key).is_some() {
             // No VM can inherit from a side of a failover.
-            let next = "if it takes the place of that VM, first end the failover, which `outrider \
-                        standby list` shows; otherwise turn it off, or import it with a new id";
-            ("is in a failover, and does not run", next.to_owned())
-        } else {
-            let next = format!(
-                "if it takes the place of that VM, run `outrider vm inherit {} --from {}`; \
+            let next = advice!(
+                "if it takes the place of that VM, first end the failover, which {} shows; \
                  otherwise turn it off, or import it with a new id",
-                quote(key),
-                quote(&twin_key)
+                Remedy::ListStandbys
+            );
+            ("is in a failover, and does not run", next)
+        } else {
+            let next = advice!(
+                "if it takes the place of that VM, run {}; otherwise turn it off, or import it \
+                 with a new id",
+                inherit(self.state, key, &twin_key)
             );
             let is_silent = !instances.host_answers(&twin_key, twin);
             (if is_silent { "is on a host that does not answer" } else { "does not run" }, next)
@@ -75,11 +78,10 @@ impl ProtectionEvaluator<'_> {
                 "is not backed up: it is the original on host {host} of the recovered VM \
                  {current}, which no host has now"
             );
-            let next = format!(
+            let next = advice!(
                 "restore that VM, which has the later data, and delete this one; to go on with \
-                 this one instead, run `outrider vm inherit {} --from {}`",
-                quote(key),
-                quote(&current)
+                 this one instead, run {}",
+                inherit(self.state, key, &current)
             );
             let condition = if is_running { Condition::Failing } else { Condition::Copy };
             let finding = Finding::new(condition, why, next);
@@ -146,7 +148,7 @@ impl ProtectionEvaluator<'_> {
         let Subject { key, vm, .. } = *subject;
         if let Some(job) = successions::pending_for_successor(self.state, key) {
             let why = "gets the history and the group of its original when the job ends";
-            let next = format!("`outrider job show {}` says what the restore waits for", job.id);
+            let next = advice!("{} says what the restore waits for", show_job(job.id));
             return Some(Finding::new(Condition::Ungrouped, why, next));
         }
 
@@ -166,14 +168,13 @@ impl ProtectionEvaluator<'_> {
              ({original_key}) of group {:?}, which does not run",
             original.name, group.name
         );
-        let add = format!("outrider group edit {} --vm {}", quote(&group.name), subject.argument());
-        let mut next = format!("protect it with `{add}`");
+        let add = Remedy::AddToGroup { group: Some(group.name.clone()), vm: subject.argument() };
+        let mut next = advice!("protect it with {}", add);
         if *status == InstanceStatus::Lost || !instances.host_answers(original_key, original) {
-            next += &format!(
-                "; if it takes the place of that VM, run `outrider vm inherit {} --from {}` \
-                 instead",
-                quote(key),
-                quote(original_key)
+            next = advice!(
+                "{}; if it takes the place of that VM, run {} instead",
+                next,
+                inherit(self.state, key, original_key)
             );
         }
         Some(Finding::new(Condition::Ungrouped, why, next).alarm(AlarmCode::BackupMissing))
@@ -208,10 +209,10 @@ impl ProtectionEvaluator<'_> {
 
         let why = "may be out of service, and is not backed up: a restore in its place was given \
                    up, and its host cannot undo it";
-        let next = format!(
-            "`outrider job show {0}` has the cause; remove it, or end the attempts with \
-             `outrider job cancel {0}`",
-            job.id
+        let next = advice!(
+            "{} has the cause; remove it, or end the attempts with {}",
+            show_job(job.id),
+            cancel_job(job.id)
         );
         Some(Finding::new(Condition::Failing, why, next).alarm(AlarmCode::BackupStopped))
     }

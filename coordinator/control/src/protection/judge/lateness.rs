@@ -1,13 +1,15 @@
 //! Judges a VM by its group's schedule: which run it has missed, if any.
 
-use outrider_proto::shell::quote;
+use outrider_api::{Advice, Remedy, RemedySetting, advice};
 use outrider_state::conditions::Obligation;
 use outrider_state::groups::Group;
 use outrider_state::jobs::Work;
 
 use super::{ProtectionEvaluator, Subject};
 use crate::alarm::AlarmCode;
+use crate::protection::damage::advice_to_repair;
 use crate::protection::{Condition, Finding, MAX_GRACE_MS};
+use crate::remedies::show_job;
 
 /// A VM that is paused, off or gone is an alarm when it has missed this many runs, or when the
 /// first run that it missed is this long ago.
@@ -34,7 +36,7 @@ impl ProtectionEvaluator<'_> {
             return Finding::new(
                 Condition::Damaged,
                 why,
-                self.state.remedy_among(key, None, &self.arguments),
+                advice_to_repair(self.state, key, None, &self.arguments),
             );
         }
         if let Some(host) = subject.distrusted.filter(|_| needs_point) {
@@ -80,7 +82,7 @@ impl ProtectionEvaluator<'_> {
             return Finding::new(
                 Condition::Never,
                 why,
-                format!("{} to begin now", subject.back_up()),
+                advice!("{} to begin now", subject.back_up()),
             );
         }
         if let Some(due) = missed {
@@ -135,17 +137,20 @@ impl ProtectionEvaluator<'_> {
     }
 
     /// Tells the operator where to see why nothing happens.
-    fn look_at(&self, subject: &Subject<'_>) -> String {
+    fn look_at(&self, subject: &Subject<'_>) -> Advice {
         let Some(job) = self.state.jobs.active(subject.key) else { return subject.back_up() };
 
         match job.group.and_then(|id| self.state.groups.get(&id)) {
-            Some(group) if self.gates.has_stopped(job) => format!(
+            Some(group) if self.gates.has_stopped(job) => advice!(
                 "its backup did not fit into the backup window, and reads the disks anew in each \
-                 one: lengthen the window, or let it run to its end with \
-                 `outrider group edit {} --stop-at-end=false`",
-                quote(&group.name)
+                 one: lengthen the window, or let it run to its end with {}",
+                Remedy::EditGroup {
+                    group: group.name.clone(),
+                    only_for: None,
+                    setting: RemedySetting::StopAtEnd,
+                }
             ),
-            _ => format!("`outrider job show {}` shows what it waits for", job.id),
+            _ => advice!("{} shows what it waits for", show_job(job.id)),
         }
     }
 }

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use outrider_api::{Advice, Remedy, advice};
 use outrider_proto::ids::{GroupId, VmKey, VmRole};
-use outrider_proto::shell::quote;
 use outrider_state::groups::Group;
 use outrider_state::inventory::vms::Vm;
 
 use super::{ProtectionEvaluator, Subject};
 use crate::alarm::AlarmCode;
 use crate::protection::{Condition, Finding};
+use crate::remedies::{inherit, vm_by_id};
 
 impl<'s> ProtectionEvaluator<'s> {
     /// A VM that is gone, and whose points wait for an operator's word that it has moved.
@@ -32,11 +33,9 @@ impl<'s> ProtectionEvaluator<'s> {
         };
 
         let mut advice = Vec::from_iter(self.advice_to_inherit(key));
-        advice.push(format!(
-            "if it is another VM or was deleted, run `outrider vm forget {}`",
-            quote(key)
-        ));
-        Some(Finding::new(Condition::Gone, why, advice.join("; ")).alarm(AlarmCode::VmMoved))
+        let forget = Remedy::ForgetVm { vm: vm_by_id(self.state, key) };
+        advice.push(advice!("if it is another VM or was deleted, run {}", forget));
+        Some(Finding::new(Condition::Gone, why, Advice::join(advice)).alarm(AlarmCode::VmMoved))
     }
 
     /// A VM in no group that seems to have left one behind in another realm.
@@ -55,17 +54,15 @@ impl<'s> ProtectionEvaluator<'s> {
         } else {
             ""
         };
-        let next = format!(
-            "{outlook}if it moved, `outrider vm inherit {} --from {}` gives it those recovery \
-             points and its place in the group",
-            quote(subject.key),
-            quote(&former)
+        let next = advice!(
+            "{outlook}if it moved, {} gives it those recovery points and its place in the group",
+            inherit(self.state, subject.key, &former)
         );
         Some(Finding::new(Condition::Ungrouped, why, next).alarm(AlarmCode::BackupMissing))
     }
 
     /// Names the VM that a gone one may have become.
-    pub(super) fn advice_to_inherit(&self, gone: &VmKey) -> Option<String> {
+    pub(super) fn advice_to_inherit(&self, gone: &VmKey) -> Option<Advice> {
         let can_inherit = |key: &VmKey| {
             let vm = self.state.vms.get(key);
             vm.is_some_and(|vm| vm.host.is_some() && vm.gone_since_ms.is_none() && !vm.duplicate)
@@ -74,12 +71,11 @@ impl<'s> ProtectionEvaluator<'s> {
         let heir = twins.chain(self.successor_of_twin(gone).cloned()).find(can_inherit)?;
 
         let relation = if heir.guid == gone.guid { "with" } else { "that had" };
-        Some(format!(
-            "a VM {relation} its id is in {:?}: if it moved there, let it continue this history \
-             with `outrider vm inherit {} --from {}`",
-            heir.realm,
-            quote(&heir),
-            quote(gone)
+        let realm = &heir.realm;
+        Some(advice!(
+            "a VM {relation} its id is in {realm:?}: if it moved there, let it continue this \
+             history with {}",
+            inherit(self.state, &heir, gone)
         ))
     }
 
