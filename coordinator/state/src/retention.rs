@@ -5,6 +5,7 @@ pub mod assignment;
 mod change;
 pub mod dates;
 mod deletion;
+pub mod ended;
 mod inherited;
 pub mod locks;
 pub(crate) mod missing_disks;
@@ -26,6 +27,7 @@ use crate::points::Point;
 use crate::replay::OldRule;
 use crate::retention::approvals::Approvals;
 use crate::retention::dates::{DateEvidence, is_after};
+use crate::retention::ended::EndedPoints;
 use crate::retention::locks::PointLock;
 use crate::retention::policy::RetentionCandidate;
 use crate::{Refusal, State};
@@ -54,9 +56,9 @@ pub struct RetentionState {
     /// Points that operators' machines may read, and until when, Unix milliseconds.
     pub readers: BTreeMap<PointId, u64>,
     /// Deleted points that can be undeleted.
-    pub deleted: OrdMap<PointId, DeletedPoint>,
+    pub deleted: EndedPoints<DeletedPoint>,
     /// Points whose root records the storage nodes are removing.
-    pub removing: OrdMap<PointId, PendingRemoval>,
+    pub removing: EndedPoints<PendingRemoval>,
     /// Runs of WAL files that a longer one has replaced, each with the end of its lock. The storage
     /// nodes keep their root records until then.
     #[serde(skip_serializing_if = "OrdMap::is_empty")]

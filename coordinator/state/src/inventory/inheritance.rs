@@ -78,7 +78,10 @@ impl State {
         self.points.edit(vm, &edit);
         let deleted = self.retention.deleted.iter().filter(|(_, it)| it.point.vm == *vm);
         for id in deleted.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.retention.deleted.get_mut(&id).into_iter().for_each(|it| edit(&mut it.point));
+            if let Some(mut deleted) = self.retention.deleted.remove(&id) {
+                edit(&mut deleted.point);
+                self.retention.deleted.insert(id, deleted);
+            }
         }
     }
 
