@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use outrider_api::files::{FileResults, FileVersion};
+use outrider_api::{FileResults, FileVersion};
 use outrider_coordinator::frontend::{ComparedFiles, RelayReads};
 use outrider_process::identity::Identity;
 use outrider_proto::rpc;
@@ -71,6 +71,8 @@ pub enum FileSelection {
     List {
         /// Maximum number of entries.
         limit: usize,
+        /// Where the previous answer has ended. Empty: at the beginning.
+        after: String,
     },
     /// Files and directories by name, below the place.
     Search {
@@ -80,6 +82,8 @@ pub enum FileSelection {
         limit: usize,
         /// The search ends after this time with what it has found.
         timeout: Duration,
+        /// Where the previous answer has ended. Empty: at the beginning.
+        after: String,
     },
 }
 

@@ -1,26 +1,27 @@
 //! Reads files of guests from recovery points for the console of the coordinators.
 
+mod pages;
+
 use std::error::Error;
 use std::io::{BufWriter, Write};
 use std::time::Instant;
 
 use futures::future::BoxFuture;
-use outrider_api::files::{DirectoryListing, FileResults, FileVersion, SearchResults};
+use outrider_api::{FileResults, FileVersion};
 use outrider_console::guest_files::{
     Download, FileSelection, GuestFiles, GuestFilesError, GuestPlace, PointAccess,
 };
 use outrider_coordinator::frontend::{ComparedFiles, RelayReads};
-use outrider_disk::guest::{FileKind, Name};
+use outrider_disk::guest::FileKind;
 use outrider_files::archive::Zip;
 use outrider_files::names::Pattern;
 use outrider_files::versions::{self, VersionError};
-use outrider_files::walk::{WalkStep, walk};
-use outrider_files::{FilesError, GuestFile, VolumeSelector, Volumes, transfer};
+use outrider_files::{FilesError, VolumeSelector, Volumes, transfer};
 use outrider_process::runtime::blocking;
 use outrider_repository::{OpenPoint, read_stream};
 use tokio::io::AsyncReadExt;
 
-use crate::views::{drive, entries_json, found_json, version_json, volumes_json};
+use crate::views::version_json;
 use crate::with_volumes;
 
 /// Cache size for disk content of one call of the console, in bytes.
@@ -43,10 +44,10 @@ impl GuestFiles for ConsoleFiles {
         selection: FileSelection,
     ) -> BoxFuture<'static, Result<FileResults, GuestFilesError>> {
         Box::pin(read(access, move |volumes| match selection {
-            FileSelection::List { limit } => list(volumes, place, limit),
-            FileSelection::Search { name, limit, timeout } => {
+            FileSelection::List { limit, after } => pages::list(volumes, &place, &after, limit),
+            FileSelection::Search { name, limit, timeout, after } => {
                 let until = Instant::now() + timeout;
-                find(volumes, place, &Pattern::new(&name), limit, until)
+                pages::find(volumes, &place, &Pattern::new(&name), &after, limit, until)
             }
         }))
     }
@@ -147,74 +148,6 @@ fn failure(error: impl Error + 'static) -> GuestFilesError {
 
 fn choice(place: &GuestPlace) -> VolumeSelector {
     VolumeSelector { disk: place.disk, volume: place.volume.clone() }
-}
-
-fn list(
-    volumes: &Volumes,
-    wanted: GuestPlace,
-    limit: usize,
-) -> Result<FileResults, GuestFilesError> {
-    let Some(path) = &wanted.path else {
-        return Ok(FileResults::Volumes(volumes_json(volumes)));
-    };
-    let place = volumes.locate(&choice(&wanted), path.as_bytes(), true).map_err(failure)?;
-    if place.found.kind != FileKind::Directory {
-        return Err(GuestFilesError(format!("{} is not a directory", place.path())));
-    }
-    let mut listing = outrider_files::list(&place);
-    let total = listing.items.len();
-    listing.items.truncate(limit);
-    Ok(FileResults::Directory(DirectoryListing {
-        disk: place.volume.disk,
-        volume: place.volume.name.clone(),
-        drive: drive(volumes, place.volume),
-        path: place.path(),
-        total,
-        entries: entries_json(&listing),
-        trouble: listing.trouble.as_ref().map(ToString::to_string),
-        doubt: Some(place.doubts().join("; ")).filter(|doubts| !doubts.is_empty()),
-    }))
-}
-
-/// The search ended before it had seen everything.
-struct SearchStopped;
-
-fn find(
-    volumes: &Volumes,
-    wanted: GuestPlace,
-    pattern: &Pattern,
-    limit: usize,
-    until: Instant,
-) -> Result<FileResults, GuestFilesError> {
-    let choice = choice(&wanted);
-    let places = match &wanted.path {
-        Some(path) => vec![volumes.locate(&choice, path.as_bytes(), true).map_err(failure)?],
-        None => {
-            let chosen = volumes.choose(&choice).map_err(failure)?;
-            chosen.into_iter().filter_map(|volume| volume.root().ok()).collect()
-        }
-    };
-    let (mut found, mut troubles, mut whole) = (Vec::new(), 0_u64, true);
-    for place in &places {
-        let mut each = |_: &[Name], step: WalkStep<'_>| {
-            if found.len() >= limit || Instant::now() > until {
-                return Err(SearchStopped);
-            }
-            match step {
-                WalkStep::Entry { volume, fs, on_volume, entry } if pattern.fits(&entry.name) => {
-                    found.push(found_json(volumes, volume, on_volume, entry, &fs.stat(entry.id)));
-                }
-                WalkStep::Entry { .. } | WalkStep::Note(_) => {}
-                WalkStep::Trouble(_) => troubles += 1,
-            }
-            Ok(())
-        };
-        whole &= walk(place, &mut each).is_ok();
-    }
-
-    let doubts = Vec::from_iter(places.iter().flat_map(GuestFile::doubts));
-    let doubt = Some(doubts.join("; ")).filter(|doubts| !doubts.is_empty());
-    Ok(FileResults::Search(SearchResults { found, whole, troubles, doubt }))
 }
 
 fn send(

@@ -1,6 +1,6 @@
 //! Formats volumes and files of a recovery point as JSON, for `--json` and for the console.
 
-use outrider_api::files::{
+use outrider_api::{
     AlternateStream, FileDetails, FileEntry, FileProperties, FileVersion, GuestFileSystem,
     GuestVolume, GuestVolumes, SearchMatch,
 };

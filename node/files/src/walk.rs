@@ -36,8 +36,24 @@ pub type Visit<'a, E> = dyn FnMut(&[Name], WalkStep<'_>) -> Result<(), E> + 'a;
 /// # Errors
 /// Errors from `each`, which end the walk.
 pub fn walk<E>(start: &GuestFile<'_>, each: &mut Visit<'_, E>) -> Result<(), E> {
+    walk_from(start, &[], each)
+}
+
+/// Continues a walk at the entry with the whole path `first`. Of what precedes it, only the
+/// directories above it and above mount points are read.
+///
+/// # Errors
+/// As for [`walk`].
+pub fn walk_from<E>(
+    start: &GuestFile<'_>,
+    first: &[Name],
+    each: &mut Visit<'_, E>,
+) -> Result<(), E> {
     let mut reached = HashSet::new();
-    walk_mount(start, &mut reached, each)?;
+    walk_mount(start, first, &mut reached, &mut |names, step| {
+        if names < first { Ok(()) } else { each(names, step) }
+    })?;
+
     let below = start.guest_path.iter().flat_map(|path| path.mounts.below(&path.names));
     for (point, mount) in below.filter(|(point, _)| !reached.contains(*point)) {
         if !matches!(mount.source, MountSource::NotOnDisk(_)) {
@@ -52,6 +68,7 @@ pub fn walk<E>(start: &GuestFile<'_>, each: &mut Visit<'_, E>) -> Result<(), E> 
 /// `reached` collects the mount points that were met.
 fn walk_mount<E>(
     start: &GuestFile<'_>,
+    first: &[Name],
     reached: &mut HashSet<Vec<Name>>,
     each: &mut Visit<'_, E>,
 ) -> Result<(), E> {
@@ -78,12 +95,12 @@ fn walk_mount<E>(
             let point =
                 GuestPath { volumes: tree.volumes, mounts: tree.mounts, names: names.clone() };
             let beneath = (entry.kind == FileKind::Directory).then_some(own);
-            cross(point, mount, beneath, start.skips_snapshots, reached, each)?;
+            cross(point, mount, beneath, start.skips_snapshots, first, reached, each)?;
         } else if is_skipped(start, entry.id) {
             each(&names, skipped_note(&names))?;
         } else {
             each(&names, own)?;
-            if entry.kind == FileKind::Directory {
+            if entry.kind == FileKind::Directory && !is_passed(start, &names, first) {
                 if seen.insert(entry.id) {
                     left.push(enter(start, entry.id, &names, each)?);
                     continue;
@@ -105,6 +122,7 @@ fn cross<E>(
     mount: &Mount,
     beneath: Option<WalkStep<'_>>,
     skips_snapshots: bool,
+    first: &[Name],
     reached: &mut HashSet<Vec<Name>>,
     each: &mut Visit<'_, E>,
 ) -> Result<(), E> {
@@ -132,7 +150,21 @@ fn cross<E>(
     }
     let entry = Entry { name: names[names.len() - 1].clone(), id: found.id, kind: found.kind };
     each(&names, WalkStep::Entry { volume, fs: place.fs, on_volume: &found.names, entry: &entry })?;
-    if found.kind == FileKind::Directory { walk_mount(&place, reached, each) } else { Ok(()) }
+    if found.kind == FileKind::Directory {
+        walk_mount(&place, first, reached, each)
+    } else {
+        Ok(())
+    }
+}
+
+/// Whether a walk that continues at `first` needs nothing below a directory. It still has to learn
+/// which mount points can be reached.
+fn is_passed(within: &GuestFile<'_>, directory: &[Name], first: &[Name]) -> bool {
+    let has_mounts = |tree: &GuestPath<'_>| tree.mounts.below(directory).next().is_some();
+
+    directory < first
+        && !first.starts_with(directory)
+        && !within.guest_path.as_ref().is_some_and(has_mounts)
 }
 
 /// A subvolume that cannot be read is entered, which reports the error.

@@ -8,7 +8,7 @@ use crate::jobs::JobAnswer;
 use crate::restores::FileRestoreRequest;
 
 calls! {
-    files::file_calls;
+    file_calls;
 
     /// the volumes in a recovery point, or the directory at `path`
     list: GET "/files" (FileQuery) -> PointFiles, RestoreOperator;
@@ -22,11 +22,12 @@ calls! {
     download: GET "/files/download" (FileQuery) -> NotJson, RestoreOperator;
     /// restore files into a new folder in their running VM
     restore_into_vm: POST "/files/restore" (FileRestoreRequest) -> JobAnswer, RestoreOperator,
-        grpc(&["Restores.RestoreFiles"]),
         example(r#"{"vm": "web", "paths": ["/etc/nginx"], "folder": "/tmp"}"#);
+    /// replace files where they were, through the agent in their machine or VM
+    restore_in_place: POST "/files/restore/in-place" (FileRestoreRequest) -> JobAnswer, Admin,
+        example(r#"{"vm": "web", "paths": ["/etc/hosts"], "folder": "/etc"}"#);
     /// restore files into a new folder on a host
-    restore_onto_host: POST "/hosts/{host}/files/restore" (FileRestoreRequest) -> JobAnswer, Admin,
-        grpc(&["Restores.RestoreFiles"]);
+    restore_onto_host: POST "/hosts/{host}/files/restore" (FileRestoreRequest) -> JobAnswer, Admin;
 }
 
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -43,6 +44,8 @@ pub struct FileQuery {
     pub path: Option<String>,
     /// For searches: a part of the name, or the whole name with `*` and `?`.
     pub name: String,
+    /// `next` of the previous answer. Send its `point_id` as `point`, and otherwise the same query.
+    pub after: String,
 }
 
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -105,9 +108,12 @@ pub struct DirectoryListing {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drive: Option<String>,
     pub path: String,
-    /// `entries` has the first 2000.
+    /// In the whole directory.
     pub total: usize,
+    /// At most 2000.
     pub entries: Vec<FileEntry>,
+    /// Send it as `after` to get the entries that follow. Null if none do.
+    pub next: Option<String>,
     /// Why the list is incomplete.
     pub trouble: Option<String>,
     pub doubt: Option<String>,
@@ -116,8 +122,10 @@ pub struct DirectoryListing {
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct SearchResults {
     pub found: Vec<SearchMatch>,
-    /// The search has seen everything.
+    /// The search has reached its end.
     pub whole: bool,
+    /// Otherwise it has stopped after 2000 matches or some seconds. Send this as `after` to go on.
+    pub next: Option<String>,
     /// Directories that could not be read.
     pub troubles: u64,
     /// Why the place that was searched may not be the one that the guest has there.

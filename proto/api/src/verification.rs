@@ -11,7 +11,6 @@ use crate::view::view;
 
 view! {
     /// The result of a recovery point's verification at one level.
-    #[derive(Deserialize)]
     VerificationResult from |result: rpc::Verification| {
         /// `presence`, `content`, `source`, `restore` or `boot`.
         level: String,
@@ -40,6 +39,24 @@ view! {
     }
 }
 
+/// The levels that need only the storage nodes. Jobs record the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum StoredLevel {
+    Presence,
+    Content,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewVerification {
+    pub level: StoredLevel,
+    /// Empty if the point has passed.
+    #[serde(default)]
+    pub failure: String,
+    pub took_ms: u64,
+}
+
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct VerificationReportQuery {
@@ -47,7 +64,7 @@ pub struct VerificationReportQuery {
     pub group: String,
 }
 
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct SignedReport {
     pub report: VerificationReport,
     /// The report as the text that is signed.

@@ -11,48 +11,23 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::CommandError;
-pub use crate::table::{fields, right, summary, table};
-
-/// Like the standard macro, but tolerates a reader that closes early:
-/// `outrider job list | head -1`.
-#[macro_export]
-macro_rules! println {
-    () => { $crate::output::line(format_args!("")) };
-    ($($text:tt)*) => { $crate::output::line(format_args!($($text)*)) };
-}
-
-/// Writes text for people to standard output, and ends the line.
-pub fn line(text: fmt::Arguments<'_>) {
-    let text = text.to_string();
-    write(&text.split('\n').map(plain).collect::<Vec<_>>().join("\n"));
-}
+pub use crate::table::{Table, fields, right, summary, table};
+pub use crate::text::{block, error_block, error_line, line, plain, status_line};
 
 /// Writes a line to standard output. When the reader has closed the pipe, the command exits
 /// quietly, as other tools do.
-fn write(text: &str) {
-    if let Err(error) = writeln!(std::io::stdout().lock(), "{text}") {
+pub(crate) fn write(text: &str) {
+    write_part(format_args!("{text}\n"));
+}
+
+fn write_part(text: fmt::Arguments<'_>) {
+    if let Err(error) = std::io::stdout().lock().write_fmt(text) {
         if error.kind() != ErrorKind::BrokenPipe {
             eprintln!("error: cannot write to standard output: {error}");
             std::process::exit(1);
         }
         std::process::exit(0);
     }
-}
-
-/// Shows characters that would steer the terminal, so that the name of a VM cannot forge lines.
-pub fn plain(text: &str) -> Cow<'_, str> {
-    let steers = |c: char| {
-        c.is_control() && c != '\t'
-            || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
-    if !text.contains(steers) {
-        return text.into();
-    }
-    let shown = text.chars().map(|c| match steers(c) {
-        true => c.escape_default().to_string(),
-        false => c.to_string(),
-    });
-    shown.collect::<String>().into()
 }
 
 /// Notes the entries that `option` drops by replacing a list. It writes to standard error, also with
@@ -158,6 +133,22 @@ pub fn result(ok: bool, fields: &impl Serialize) {
         fields: &'a T,
     }
     json(&CommandOutput { ok, fields });
+}
+
+/// Prints a successful [`result`] whose only field is a list that need not fit into memory. Each
+/// item is a JSON text.
+///
+/// # Errors
+/// That of an item. The output is then incomplete.
+pub fn list_result<E>(key: &str, items: impl Iterator<Item = Result<String, E>>) -> Result<(), E> {
+    write_part(format_args!("{{\"ok\":true,{}:[", Value::from(key)));
+    for (number, item) in items.enumerate() {
+        let separator = if number == 0 { "" } else { "," };
+        write_part(format_args!("{separator}{}", ascii(&item?)));
+    }
+
+    write("]}");
+    Ok(())
 }
 
 /// Exits if the value has no JSON form, as for a path that is not Unicode.
@@ -335,11 +326,5 @@ mod tests {
 
         assert!(is_risk(&["a1"], &["b1"]) && is_risk(&["a1", "a2"], &["a3"]));
         assert!(!is_risk(&["a1"], &["a2", "b1"]) && !is_risk(&["a1", "b1"], &[]));
-    }
-
-    #[test]
-    fn a_name_steers_no_terminal() {
-        assert_eq!(plain("büro\t1 서울"), "büro\t1 서울");
-        assert_eq!(plain("a\u{1b}[2J\nb\u{202e}"), "a\\u{1b}[2J\\nb\\u{202e}");
     }
 }

@@ -159,7 +159,7 @@ fn show(notice: CopyNotice<'_>) {
             let hold = output::plain(hold);
             eprintln!("note: --point {} is earlier, and {hold}", point.point_id);
         }
-        CopyNotice::Selected(point) => announce(Some(point)),
+        CopyNotice::Selected(point) => announce(Some(&point.into())),
         CopyNotice::Estimate(id, usage) => {
             eprintln!("note: reading all of recovery point {id} takes about {}", usage_text(usage));
         }

@@ -4,13 +4,12 @@ mod on_hosts;
 mod report;
 mod stored;
 
-use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::{Args, Subcommand};
+use outrider_api as api;
 use outrider_client::Operator;
-use outrider_proto::model::vm_key;
 use outrider_proto::workload::WorkloadAction;
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
@@ -55,23 +54,37 @@ impl Points {
     ) -> Result<(Operator, PointArgs), CommandError> {
         let operator = self.connection.open()?;
         if self.all {
-            let mut vms = BTreeSet::new();
-            for point in operator.points("").await? {
-                let vm = vm_key("Point", point.vm.as_ref())?;
-                if !vm.is_log()
-                    && action.is_none_or(|action| point.content().kind(&vm).supports(action))
-                {
-                    vms.insert(vm.to_string());
-                }
-            }
+            let vms = backed_up_workloads(&operator, action).await?;
             if vms.is_empty() {
                 return Err(CommandError::new("the fabric has no recovery points to verify")
                     .hint("Make one with `outrider backup run`."));
             }
-            self.which.vm = vms.into_iter().collect();
+            self.which.vm = vms;
         }
         Ok((operator, self.which))
     }
+}
+
+/// The ids of the workloads that have a recovery point, and whose kind has the action.
+async fn backed_up_workloads(
+    operator: &Operator,
+    action: Option<WorkloadAction>,
+) -> Result<Vec<String>, CommandError> {
+    let is_wanted = |point: &api::RecoveryPoint| {
+        !point.is_log() && action.is_none_or(|action| point.workload_kind().supports(action))
+    };
+    let mut query = api::LastPointQuery { limit: api::MAX_PAGE_SIZE, after: String::new() };
+    let mut vms = Vec::new();
+    loop {
+        let page = operator.call(api::point_calls::list_last(), &query).await?;
+        vms.extend(page.points.into_iter().filter(is_wanted).map(|point| point.vm));
+
+        let Some(next) = page.next else { break };
+        query.after = next;
+    }
+
+    vms.sort();
+    Ok(vms)
 }
 
 /// The result for one recovery point.
@@ -118,7 +131,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             [vm, point, output::millis(f.took_ms), verdict(&f.failure)]
         });
         let table = output::table(["vm", "point", "took", level], rows.collect());
-        println!("{}", output::right(table, &[2]));
+        output::right(table, &[2]).print();
         println!("{passed} of {} passed in {}", findings.len(), output::millis(took_ms));
     }
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })

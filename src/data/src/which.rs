@@ -1,6 +1,7 @@
 //! The options that choose recovery points: by id, by VM, or by protection group.
 
 use clap::Args;
+use outrider_api as api;
 use outrider_client::Operator;
 use outrider_coordinator::latest_point;
 use outrider_proto::rpc;
@@ -11,7 +12,7 @@ use outrider_terminal::CommandError;
 
 use super::connect::Connection;
 use super::without_coordinators::OfflineAccess;
-use crate::warnings::announce;
+use crate::warnings::announce_access;
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
@@ -33,13 +34,13 @@ impl PointSelector {
     ) -> Result<(), CommandError> {
         let Some(vm) = self.vm.take() else { return Ok(()) };
 
-        let request = rpc::RestoresRequest {
-            vms: vec![rpc::WantedVm { vm: vm.clone(), ..Default::default() }],
+        let request = api::BulkRestoreRequest {
+            vms: vec![api::BulkRestoreVm { vm: vm.clone(), ..Default::default() }],
             // 0 would stand for the newest point.
             before_unix_ms: before_unix_ms.max(1),
             ..Default::default()
         };
-        let found = operator.plan_restores(request).await?.restores.pop().unwrap_or_default();
+        let found = operator.choose_points(&request).await?.pop().unwrap_or_default();
 
         let Some(point) = found.point else {
             let reason = found.obstacles.join("; ");
@@ -72,9 +73,9 @@ impl PointSelector {
         if let Some((vm, chosen)) = self.vm.as_ref().zip(access.point.as_ref())
             && self.point.is_none()
         {
-            note_later_point(&operator.points(vm).await?, chosen);
+            note_later_point(operator.last_point(vm).await?.as_ref(), &chosen.point_id);
         }
-        announce(access.point.as_ref());
+        announce_access(&access);
         Ok((OpenPoint::in_cluster(&access, operator.identity())?, Some(operator)))
     }
 }
@@ -86,12 +87,12 @@ pub(super) async fn newest_point(operator: &Operator, vm: &str) -> Result<String
         return Err(CommandError::new(format!("VM {vm:?} has no recovery point yet"))
             .hint(format!("Make one with `outrider backup run --vm {}`.", quote(vm))));
     };
-    note_later_point(&history, newest);
+    note_later_point(history.last(), &newest.point_id);
     Ok(newest.point_id.clone())
 }
 
-fn note_later_point(history: &[rpc::Point], chosen: &rpc::Point) {
-    if let Some(last) = history.last().filter(|last| last.point_id != chosen.point_id) {
+fn note_later_point(last: Option<&api::RecoveryPoint>, chosen_id: &str) {
+    if let Some(last) = last.filter(|last| last.point_id != chosen_id) {
         let flaw = if !last.damage.is_empty() {
             "is damaged"
         } else if !last.suspicion.is_empty() {
@@ -131,20 +132,11 @@ impl PointArgs {
     }
 
     /// A request to restore the points, without options.
-    pub(super) fn request(&self) -> rpc::RestoresRequest {
-        let vm = |vm: &String| rpc::WantedVm { vm: vm.clone(), ..Default::default() };
-        let point = |id: &String| rpc::WantedVm { point_id: id.clone(), ..Default::default() };
-        let vms = match (&self.vm[..], &self.point[..]) {
-            ([name], ids @ [_, ..]) => {
-                ids.iter().map(|id| rpc::WantedVm { vm: name.clone(), ..point(id) }).collect()
-            }
-            (names, ids) => names.iter().map(vm).chain(ids.iter().map(point)).collect(),
-        };
-
-        rpc::RestoresRequest {
+    pub(super) fn request(&self) -> api::BulkRestoreRequest {
+        api::BulkRestoreRequest {
             group: self.group.clone().unwrap_or_default(),
-            vms,
-            ..rpc::RestoresRequest::default()
+            vms: api::BulkRestoreVm::list(&self.vm, &self.point),
+            ..api::BulkRestoreRequest::default()
         }
     }
 
@@ -159,12 +151,12 @@ impl PointArgs {
             return Ok((self.point.clone(), Vec::new()));
         }
 
-        let safe_request = rpc::RestoresRequest { before_change: true, ..request.clone() };
-        let safe_rows = operator.plan_restores(safe_request).await?.restores;
+        let safe_request = api::BulkRestoreRequest { before_change: true, ..request.clone() };
+        let safe_rows = operator.choose_points(&safe_request).await?;
         let mut ids = Vec::new();
         let mut without = Vec::new();
 
-        for row in operator.plan_restores(request).await?.restores {
+        for row in operator.choose_points(&request).await? {
             let Some(newest) = row.point else {
                 without.push(row.vm_name);
                 continue;

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
+use outrider_api as api;
 use outrider_coordinator::recovery::DiscoveredFabric;
 use outrider_postgres::FetchAnswer;
 use outrider_process::identity::TemporaryIdentity;
@@ -18,7 +19,7 @@ use outrider_terminal::CommandError;
 
 use super::recover::{address, search};
 use crate::external_copy::{TargetAccess, open_copy};
-use crate::warnings::announce;
+use crate::warnings::announce_access;
 
 /// Name in the certificate that such a command presents to storage nodes.
 const NAME: &str = "offline";
@@ -113,18 +114,15 @@ impl OfflineAccess {
 }
 
 impl Fabric {
-    /// The backups of one VM, or of all if `vm` is empty. Ways back are left out.
-    pub(super) async fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, CommandError> {
-        self.list(&rpc::ListPointsRequest { vm: vm.to_owned(), with_ways_back: false }).await
-    }
-
-    pub(super) async fn list(
+    /// The points of one VM, or of all if `vm` is empty, oldest first.
+    pub(super) async fn points(
         &self,
-        request: &rpc::ListPointsRequest,
-    ) -> Result<Vec<rpc::Point>, CommandError> {
+        vm: &str,
+        with_ways_back: bool,
+    ) -> Result<Vec<api::RecoveryPoint>, CommandError> {
         match self {
-            Self::Nodes { found, .. } => Ok(found.list_points(request)?),
-            Self::Copy { copy, .. } => Ok(copy.list(&request.vm).await?),
+            Self::Nodes { found, .. } => Ok(found.list_points(vm, with_ways_back)?),
+            Self::Copy { copy, .. } => Ok(api::list(&copy.list(vm).await?)),
         }
     }
 
@@ -167,7 +165,7 @@ impl Fabric {
                 {
                     self.check_is_latest(latest.point_id.parse()?, vm)?;
                 }
-                announce(access.point.as_ref());
+                announce_access(&access);
                 Ok(OpenPoint::in_cluster(&access, identity)?)
             }
             Self::Copy { copy, kit } => {

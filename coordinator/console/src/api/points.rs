@@ -1,76 +1,83 @@
-//! Recovery points: lists, deletion, holds and locks.
+//! Recovery points: lists, verification, deletion, holds, locks, read access and imports.
 
-mod verification;
+use outrider_api as api;
 
-use outrider_api::points::{PointPage, PointQuery, ReplicaCount};
-use outrider_api::retention::{
-    DeletePointsRequest, DeletedPointQuery, HoldRequest, LockRequest, LockedPoints, PointIds,
-    RetainedPoints,
-};
-use outrider_proto::rpc;
-
-use self::verification::advance as verify;
 use crate::error::ApiResult;
-use crate::http::call::{Call, page_size};
+use crate::http::call::Call;
 use crate::http::route::Route;
 
 pub(super) fn routes() -> Vec<Route> {
     outrider_api::point_calls!(Route)
 }
 
-async fn list(call: Call, query: PointQuery) -> ApiResult<PointPage> {
-    let PointQuery { vm, limit, with_ways_back } = query;
-    let request = rpc::ListPointsRequest { vm, with_ways_back };
-    let points = call.operator().list_points(request).await?.points;
-    Ok(PointPage {
-        points: outrider_api::list(points.iter().rev().take(page_size(limit))),
-        total: points.len(),
-    })
+async fn list(call: Call, query: api::PointQuery) -> ApiResult<api::PointPage> {
+    Ok(call.operator().list_points(&query)?)
 }
 
-async fn count_replicas(call: Call) -> ApiResult<ReplicaCount> {
-    let request = rpc::CountCopiesRequest { point_id: call.parameter("point") };
-    Ok((&call.operator().count_copies(request).await?).into())
+async fn list_last(call: Call, query: api::LastPointQuery) -> ApiResult<api::PointPage> {
+    Ok(call.operator().list_last_points(&query)?)
+}
+
+async fn show(call: Call) -> ApiResult<api::PointAnswer> {
+    Ok(call.operator().show_point(&call.parameter("point"))?)
+}
+
+async fn count_replicas(call: Call) -> ApiResult<api::ReplicaCount> {
+    Ok(call.operator().count_replicas(&call.parameter("point")).await?)
+}
+
+async fn verify(
+    call: Call,
+    request: api::VerifyPointRequest,
+) -> ApiResult<api::PointVerificationProgress> {
+    Ok(call.operator().verify_point(&call.parameter("point"), request).await?)
+}
+
+async fn record_verification(call: Call, result: api::NewVerification) -> ApiResult<api::Empty> {
+    Ok(call.operator().record_verification(&call.parameter("point"), result).await?)
 }
 
 async fn list_deleted(
     call: Call,
-    DeletedPointQuery { vm }: DeletedPointQuery,
-) -> ApiResult<RetainedPoints> {
-    let request = rpc::ListDeletedPointsRequest { vm };
-    Ok((&call.operator().list_deleted_points(request).await?).into())
+    query: api::DeletedPointQuery,
+) -> ApiResult<api::DeletedPointPage> {
+    Ok(call.operator().list_deleted_points(&query)?)
 }
 
-async fn delete(
+async fn delete(call: Call, request: api::DeletePointsRequest) -> ApiResult<api::RetainedPoints> {
+    Ok(call.operator().delete_points(request).await?)
+}
+
+async fn undelete(call: Call, request: api::PointIds) -> ApiResult<api::RetainedPoints> {
+    Ok(call.operator().undelete_points(request).await?)
+}
+
+async fn hold(call: Call, request: api::HoldRequest) -> ApiResult<api::RetainedPoints> {
+    Ok(call.operator().hold_points(request).await?)
+}
+
+async fn release(call: Call, request: api::PointIds) -> ApiResult<api::RetainedPoints> {
+    Ok(call.operator().release_points(request).await?)
+}
+
+async fn lock(call: Call, request: api::LockRequest) -> ApiResult<api::LockedPoints> {
+    Ok(call.operator().lock_points(request).await?)
+}
+
+async fn read_access(call: Call, request: api::ReadAccessRequest) -> ApiResult<api::ReadAccess> {
+    Ok(call.operator().grant_access(request).await?)
+}
+
+async fn begin_import(
     call: Call,
-    DeletePointsRequest { point_ids, why, last }: DeletePointsRequest,
-) -> ApiResult<RetainedPoints> {
-    let request = rpc::PointsRequest { point_ids, why, last, ..Default::default() };
-    Ok((&call.operator().delete_points(request).await?).into())
+    request: api::BeginImportRequest,
+) -> ApiResult<api::ImportAccess> {
+    Ok(call.operator().begin_import(request).await?)
 }
 
-async fn undelete(call: Call, PointIds { point_ids }: PointIds) -> ApiResult<RetainedPoints> {
-    let request = rpc::PointsRequest { point_ids, ..Default::default() };
-    Ok((&call.operator().undelete_points(request).await?).into())
-}
-
-async fn hold(
+async fn commit_import(
     call: Call,
-    HoldRequest { point_ids, why }: HoldRequest,
-) -> ApiResult<RetainedPoints> {
-    let request = rpc::PointsRequest { point_ids, why, ..Default::default() };
-    Ok((&call.operator().hold_points(request).await?).into())
-}
-
-async fn release(call: Call, PointIds { point_ids }: PointIds) -> ApiResult<RetainedPoints> {
-    let request = rpc::PointsRequest { point_ids, ..Default::default() };
-    Ok((&call.operator().release_points(request).await?).into())
-}
-
-async fn lock(
-    call: Call,
-    LockRequest { point_ids, until_unix_ms, long_lock }: LockRequest,
-) -> ApiResult<LockedPoints> {
-    let request = rpc::PointsRequest { point_ids, until_unix_ms, long_lock, ..Default::default() };
-    Ok((&call.operator().lock_points(request).await?).into())
+    request: api::CommitImportRequest,
+) -> ApiResult<api::ImportResult> {
+    Ok(call.operator().commit_import(request).await?)
 }

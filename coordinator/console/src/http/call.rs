@@ -5,15 +5,13 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use axum::extract::Query;
 use axum::http::{HeaderMap, Uri};
+pub(crate) use outrider_api::{MAX_PAGE_SIZE, page_size};
 use outrider_coordinator::api::operator::{OperatorService, VisibleState};
 use serde::de::DeserializeOwned;
 
 use crate::auth::caller::Caller;
 use crate::console::Console;
 use crate::error::{ApiError, ApiResult};
-
-pub(crate) const DEFAULT_PAGE_SIZE: usize = 100;
-pub(crate) const MAX_PAGE_SIZE: usize = 1_000;
 
 /// A call whose caller is authorized.
 pub(crate) struct Call {
@@ -30,7 +28,7 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// The operations. They also serve gRPC, with the same checks, approvals and audit entries.
+    /// The operations, on behalf of the caller.
     pub(crate) fn operator(&self) -> &OperatorService {
         &self.operator
     }
@@ -51,14 +49,16 @@ impl Call {
         found.map(|(_, value)| value.clone()).unwrap_or_default()
     }
 
+    /// Whether the query sets this flag.
+    pub(crate) fn has_flag(&self, flag: outrider_api::call::QueryFlag) -> bool {
+        let pairs = self.uri.query().unwrap_or_default().split('&');
+
+        pairs.filter_map(|pair| pair.split_once('=')).any(|pair| pair == (flag.name, "true"))
+    }
+
     pub(super) fn query<T: DeserializeOwned>(&self) -> ApiResult<T> {
         Query::try_from_uri(&self.uri).map(|Query(query)| query).map_err(|error| {
             ApiError::bad_request(format!("the query of {} is invalid: {error}", self.uri.path()))
         })
     }
-}
-
-/// The number of rows for the parameter `limit`.
-pub(crate) fn page_size(limit: usize) -> usize {
-    if limit == 0 { DEFAULT_PAGE_SIZE } else { limit.min(MAX_PAGE_SIZE) }
 }

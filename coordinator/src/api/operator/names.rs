@@ -54,10 +54,8 @@ pub(crate) enum NameError {
     DoubtfulPoint(Box<PointDoubt>),
     #[error("no host {0:?} is known; list the hosts with `outrider host list`")]
     UnknownHost(String),
-    #[error(
-        "{what} name {name:?} is empty, longer than 100 characters, or holds control characters; choose another one"
-    )]
-    Bad { what: &'static str, name: String },
+    #[error("{0}")]
+    Bad(String),
 }
 
 impl From<PointDoubt> for NameError {
@@ -135,10 +133,7 @@ fn vm_names_like<'s>(state: &'s State, name: &'s str) -> impl Iterator<Item = &'
 
 /// Checks that a name has 1 to 100 characters and no control characters.
 pub(super) fn check_name(what: &'static str, name: &str) -> Result<(), NameError> {
-    let fits = !name.trim().is_empty()
-        && name.chars().count() <= 100
-        && !name.chars().any(char::is_control);
-    if fits { Ok(()) } else { Err(NameError::Bad { what, name: name.to_owned() }) }
+    outrider_api::text::check_name(what, name).map_err(NameError::Bad)
 }
 
 /// Refuses a relative folder on a host, which would end up in the working folder of its agent. Empty

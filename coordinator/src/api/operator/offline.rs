@@ -3,13 +3,15 @@
 
 use std::time::SystemTime;
 
+use outrider_api as api;
 use outrider_postgres::FetchAnswer;
 use outrider_proto::rpc;
 use tonic::Status;
 
+use super::names;
+use super::points::list::all_points;
 use super::points::read_access::{find, reply};
 use super::refusals::named;
-use super::{list_points, names};
 use crate::leader::operator_ticket;
 use crate::recovery::DiscoveredFabric;
 use crate::recovery::points::DataGap;
@@ -19,8 +21,12 @@ impl DiscoveredFabric {
     ///
     /// # Errors
     /// The VM is unknown.
-    pub fn list_points(&self, request: &rpc::ListPointsRequest) -> Result<Vec<rpc::Point>, Status> {
-        list_points(&self.state, request)
+    pub fn list_points(
+        &self,
+        vm: &str,
+        with_ways_back: bool,
+    ) -> Result<Vec<api::RecoveryPoint>, Status> {
+        all_points(&self.state, vm, with_ways_back)
     }
 
     /// What a request means.

@@ -7,6 +7,7 @@ use outrider_disk::guest::Name;
 use outrider_disk::{RangeSet, RawDisk};
 use outrider_files::folder::{Folder, Options};
 use outrider_files::volumes::path_of;
+use outrider_files::walk::{WalkStep, walk_from};
 use outrider_files::{GuestSource, TransferReport, VolumeSelector, Volumes, transfer};
 use outrider_proto::manifest::{MountedData, RecordedMount};
 use tempfile::TempDir;
@@ -109,6 +110,33 @@ fn restore(volumes: &Volumes, path: &str) -> (TransferReport, Vec<String>) {
             .map(|(path, f)| format!("{}={}", path.display(), String::from_utf8_lossy(&f.content)))
             .collect(),
     )
+}
+
+#[test]
+fn a_walk_continues_at_any_entry_with_exactly_the_remaining_steps() {
+    if !have(&TOOLS) {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let fstab = format!("UUID={UUID} /var/db ext4 defaults\nUUID={UUID} /absent/db ext4 defaults");
+    let more = [("etc/a/b", ""), ("etc/a.txt", ""), ("www/index", "")];
+    let volumes = open(&[&root(&dir, &fstab, &more), &data(&dir)]);
+    let steps_from = |first: &[Name]| {
+        let mut steps = Vec::new();
+        let Ok(()) = walk_from(&place(&volumes, "/"), first, &mut |path, step| {
+            steps.push((path.to_vec(), matches!(step, WalkStep::Entry { .. })));
+            Ok::<_, std::convert::Infallible>(())
+        });
+        steps
+    };
+
+    let all = steps_from(&[]);
+    assert!(all.iter().any(|(path, _)| path_of(path) == "/var/db/sub/deep"), "{all:?}");
+    assert_eq!(all.last().map(|(path, _)| path_of(path)).as_deref(), Some("/absent/db"));
+    for (first, _) in all.iter().filter(|(_, is_entry)| *is_entry) {
+        let skipped = all.iter().take_while(|(path, _)| path != first).count();
+        assert_eq!(steps_from(first), all[skipped..], "{first:?}");
+    }
 }
 
 #[test]

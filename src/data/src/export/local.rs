@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
+use outrider_api as api;
 use outrider_client::Operator;
 use outrider_node::pipeline::{JobCounters, WorkerPool};
 use outrider_node::restore::{self, ImageKind, LAYOUT_FILE, MachinePoint, RestoreReader};
 use outrider_process::io::private;
+use outrider_proto::error_code;
 use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::model::find_disk;
-use outrider_proto::{error_code, rpc};
 use outrider_repository::{BackendError, LostRange, OpenPoint, Salvage};
 use outrider_terminal::{CommandError, output};
-use uuid::Uuid;
 
 use super::ExportOutput;
 
@@ -60,12 +60,8 @@ pub(crate) async fn export_and_report_loss(
     {
         // The storage nodes look for all that the point lacks, so that lists and alarms show it. The
         // export has failed whether they are asked or not.
-        let request = rpc::VerifyStorageRequest {
-            id: Uuid::new_v4().to_string(),
-            point_id,
-            node: String::new(),
-        };
-        let _ = operator.verify_storage(request).await;
+        let request = api::VerifyStorageRequest { point_id, ..Default::default() };
+        let _ = operator.call(api::storage_calls::verify(), &request).await;
     }
     exported
 }
@@ -162,7 +158,7 @@ pub(crate) async fn check_encryption(
 
 /// Tells the operator why nothing moves.
 pub(crate) fn announce_outage(outage: &BackendError) {
-    eprintln!("waiting: {}", output::plain(&outage.to_string()));
+    eprintln!("waiting: {}", outage.to_string());
 }
 
 fn is_loss(error: &CommandError) -> bool {

@@ -1,7 +1,7 @@
 //! Opens the recovery points of a VM one after another.
 
+use outrider_api as api;
 use outrider_client::Operator;
-use outrider_proto::rpc;
 use outrider_repository::OpenPoint;
 use outrider_terminal::CommandError;
 
@@ -25,10 +25,10 @@ impl PointSource {
     }
 
     /// The points of a VM, oldest first.
-    pub(super) async fn points(&self, vm: &str) -> Result<Vec<rpc::Point>, CommandError> {
+    pub(super) async fn points(&self, vm: &str) -> Result<Vec<api::RecoveryPoint>, CommandError> {
         match self {
             Self::Coordinators(operator) => Ok(operator.points(vm).await?),
-            Self::Offline(fabric) => fabric.points(vm).await,
+            Self::Offline(fabric) => fabric.points(vm, false).await,
         }
     }
 

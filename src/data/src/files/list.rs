@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use outrider_api::files::FileEntry;
+use outrider_api::FileEntry;
 use outrider_disk::guest::FileKind;
 use outrider_files::GuestFile;
 use outrider_reader::views::{drive, entries_json, stat_json, volumes_json};
@@ -98,7 +98,7 @@ fn volumes(opened: &OpenVolumes, json: bool) -> CommandResult {
         ]
     });
     let headers = ["disk", "volume", "drive", "size", "type", "content", "label", "name"];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[0, 3]));
+    output::right(output::table(headers, rows.collect()), &[0, 3]).print();
     Ok(ExitCode::SUCCESS)
 }
 
@@ -140,5 +140,5 @@ fn directory(opened: &OpenVolumes, place: &GuestFile<'_>, json: bool) -> Command
 
 fn show(rows: Vec<[String; 4]>) {
     let headers = ["kind", "size", "modified", "name"];
-    println!("{}", output::right(output::table(headers, rows), &[1]));
+    output::right(output::table(headers, rows), &[1]).print();
 }

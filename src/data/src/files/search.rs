@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use outrider_api::files::SearchMatch;
+use outrider_api::SearchMatch;
 use outrider_disk::guest::{Name, Stat};
 use outrider_files::drives::windows_path;
 use outrider_files::names::Pattern;

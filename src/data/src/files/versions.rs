@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use outrider_api::files::{FileHistory, FileInPoint, FileVersion};
+use outrider_api::{FileHistory, FileInPoint, FileVersion};
 use outrider_files::VolumeSelector;
 use outrider_files::versions::{self, VersionError};
 use outrider_proto::shell::quote;
@@ -144,5 +144,5 @@ fn show(points: &[FileInPoint]) {
         ]
     });
     let headers = ["point", "first seen", "last seen", "points", "size", "modified", "content"];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[3, 4]));
+    output::right(output::table(headers, rows.collect()), &[3, 4]).print();
 }

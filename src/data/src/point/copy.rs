@@ -4,10 +4,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args as ClapArgs;
+use outrider_api as api;
 use outrider_client::Operator;
 use outrider_folder::{FolderRepository, OpenMode};
 use outrider_offsite::missing_mount;
+use outrider_proto::error_code::UNKNOWN_POINT;
 use outrider_proto::risk::Risk;
+use outrider_proto::status::detail;
 use outrider_proto::{model, rpc};
 use outrider_repository::{CopyStats, OpenPoint};
 use outrider_terminal::output::{self, bytes};
@@ -60,7 +63,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let (wanted, missing) = args.which.resolve(&operator).await?;
     let mut wanted = with_logs(&operator, wanted).await?;
     for vm in &missing {
-        eprintln!("{} has no recovery point to copy", output::plain(vm));
+        eprintln!("{vm} has no recovery point to copy");
     }
     let fabric = operator.identity().peer().fabric.parse()?;
     let mode = if args.existing { OpenMode::Extend(fabric) } else { OpenMode::Create(fabric) };
@@ -73,13 +76,14 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         let dir = args.to.display();
         output::note(format!("{dir} held no recovery points, so this copy begins a new folder"));
     }
-    let damaged: Vec<String> = folder.damaged_entries().map(|id| id.to_string()).collect();
-    if args.check && !damaged.is_empty() {
-        let listed = operator.points("").await?.into_iter().map(|point| point.point_id);
-        let again: Vec<String> =
-            listed.filter(|id| damaged.contains(id) && !wanted.contains(id)).collect();
-        wanted.extend(again);
+    if args.check {
+        for id in Vec::from_iter(folder.damaged_entries().map(|id| id.to_string())) {
+            if !wanted.contains(&id) && is_backup(&operator, &id).await? {
+                wanted.push(id);
+            }
+        }
     }
+
     let (mut done, mut failed) = (Vec::new(), missing.len());
     for id in wanted {
         let (point, CopyStats { copied_bytes: new, known_records: known }) =
@@ -101,7 +105,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         if !json {
             println!(
                 "{}: the recovery point of {} is complete, {} were copied",
-                output::plain(&point.vm_name),
+                point.vm_name,
                 output::time(point.taken_unix_ms),
                 bytes(new)
             );
@@ -121,6 +125,34 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         );
     }
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Whether the fabric still has this point.
+async fn is_backup(operator: &Operator, id: &str) -> Result<bool, CommandError> {
+    match operator.point(id).await {
+        Ok(point) => Ok(point.way_back_of.is_empty()),
+        Err(failure) if detail(&failure).is_some_and(|it| it.code == UNKNOWN_POINT.code) => {
+            Ok(false)
+        }
+        Err(failure) => Err(failure.into()),
+    }
+}
+
+/// What may have changed about a point since a folder got it.
+fn present_description(point: api::RecoveryPoint) -> rpc::Point {
+    let restore_clears = point.restore_clears_suspicion;
+
+    rpc::Point {
+        vm: point.vm_key().as_ref().map(Into::into),
+        point_id: point.point_id,
+        commit_number: point.commit_number,
+        taken_of: point.taken_of,
+        lineage: point.lineage,
+        suspicion: point.suspicion,
+        change_warning: point.change_warning,
+        verdict: Some(rpc::PointVerdict { restore_clears, ..rpc::PointVerdict::default() }),
+        ..rpc::Point::default()
+    }
 }
 
 /// Refuses to begin a folder in the place of a disk that is not mounted.
@@ -145,9 +177,11 @@ async fn copy(
     check: bool,
 ) -> Result<(rpc::Point, CopyStats), CommandError> {
     let access = operator.read_access(id).await?;
-    warn_of(access.point.as_ref());
+    warn_of(access.point.as_ref().map(Into::into).as_ref());
     let vm = model::vm_key("Point", access.point.as_ref().and_then(|point| point.vm.as_ref()))?;
-    folder.refresh(&operator.points(&vm.to_string()).await?)?;
+    let history = operator.points(&vm.to_string()).await?;
+    folder.refresh(&Vec::from_iter(history.into_iter().map(present_description)))?;
+
     let reading = OpenPoint::in_cluster(&access, operator.identity())?;
     let reading = reading.waiting(STORAGE_TIMEOUT, announce_outage);
     let result = folder.add(&access, &reading, check).await;

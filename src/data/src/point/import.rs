@@ -10,11 +10,12 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use clap::Args as ClapArgs;
 use clap::builder::NonEmptyStringValueParser;
+use outrider_api as api;
 use outrider_client::Operator;
 use outrider_process::secret::kit::RecoveryKit;
 use outrider_proto::risk::Risk;
-use outrider_proto::rpc;
 use outrider_proto::seal::DomainKeys;
+use outrider_proto::{error_code, rpc};
 use outrider_reader::{CopyScope, ExternalCopy, ImagePoint, ImportCache};
 use outrider_repository::import::{
     ImportCatalogue, ImportError, ImportEvent, ImportedPoint, Importer,
@@ -184,7 +185,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
                 let id = &source.point_id;
                 let failure =
                     failure.during(format!("recovery point {id} of {name} was not imported"));
-                eprintln!("{failure}");
+                output::error_block(&failure);
                 (ok, entry.error) = (false, Some(failure.sentence()));
             }
         }
@@ -227,6 +228,9 @@ async fn import_image(
     name: &str,
     json: bool,
 ) -> CommandResult {
+    api::text::check_name("VM", name)
+        .map_err(|message| CommandError::new(message).with_code(error_code::BAD_NAME.code))?;
+
     let fabric = operator.identity().peer().fabric.parse()?;
     let image = tokio::task::block_in_place(|| ImagePoint::read(file, name, fabric))?;
     let catalogue = Coordinators { operator, locks: BTreeMap::new(), former_fabric: None };
@@ -301,13 +305,22 @@ struct Coordinators<'a> {
 #[async_trait(?Send)]
 impl ImportCatalogue for Coordinators<'_> {
     async fn begin(&self, request: rpc::BeginImportRequest) -> Result<rpc::ImportAccess, Status> {
-        let former_fabric = self.former_fabric.clone().unwrap_or_default();
-        self.operator.begin_import(rpc::BeginImportRequest { former_fabric, ..request }).await
+        let request = api::BeginImportRequest {
+            source: api::Encoded(request.source.unwrap_or_default()),
+            domain: request.domain,
+            has_keys: request.has_keys,
+            former_fabric: self.former_fabric.clone().unwrap_or_default(),
+        };
+
+        Ok(self.operator.call(api::point_calls::begin_import(), &request).await?.access.0)
     }
 
     async fn commit(&self, request: rpc::CommitImportRequest) -> Result<rpc::CommitReply, Status> {
         let lock = request.source.as_ref().and_then(|it| self.locks.get(&it.point_id)).copied();
-        let request = rpc::CommitImportRequest { source_lock_unix_ms: lock, ..request };
-        self.operator.commit_import(request).await
+        let commit =
+            api::Encoded(rpc::CommitImportRequest { source_lock_unix_ms: lock, ..request });
+        let request = api::CommitImportRequest { commit };
+
+        Ok(self.operator.call(api::point_calls::commit_import(), &request).await?.outcome.0)
     }
 }

@@ -1,9 +1,9 @@
 //! Shows how many replicas of a recovery point are reachable.
 
-use outrider_proto::rpc::CountCopiesReply;
+use outrider_api as api;
 use tonic::Status;
 
-pub(super) fn text(counted: &Result<CountCopiesReply, Status>) -> String {
+pub(super) fn text(counted: &Result<api::ReplicaCount, Status>) -> String {
     let count = match counted {
         Ok(count) => count,
         Err(error) => return format!("unknown: {}", error.message()),
@@ -15,8 +15,8 @@ pub(super) fn text(counted: &Result<CountCopiesReply, Status>) -> String {
     if count.reachable == 0 {
         text.push_str(": it CANNOT be restored in full");
     }
-    if !count.unreachable.is_empty() {
-        text.push_str(&format!("; no answer from {}", count.unreachable.join(", ")));
+    if !count.unreachable_nodes.is_empty() {
+        text.push_str(&format!("; no answer from {}", count.unreachable_nodes.join(", ")));
     }
     if count.reachable < count.wanted {
         text.push_str("; `outrider storage list` shows what to do");

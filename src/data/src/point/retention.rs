@@ -5,9 +5,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use jiff::tz::TimeZone;
-use outrider_api::retention::{LockedPoints, RetainedPoint, RetainedPoints};
+use outrider_api as api;
 use outrider_proto::quantity::duration_words;
-use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, duration, output};
 use serde::Serialize;
 
@@ -72,50 +71,51 @@ pub(crate) enum RetentionCommand {
 
 #[derive(Serialize)]
 struct ExplanationOutput {
-    point: RetainedPoint,
+    point: api::RetainedPoint,
 }
 
 pub(crate) async fn run(command: RetentionCommand, json: bool) -> CommandResult {
-    let request = |points: &Points| rpc::PointsRequest {
-        point_ids: points.points.clone(),
-        ..rpc::PointsRequest::default()
-    };
     let (answer, hint) = match command {
-        RetentionCommand::Delete { points, last, why } => {
-            let request = rpc::PointsRequest { last, why, ..request(&points) };
-            let answer = points.connection.open()?.delete_points(request).await?;
-            let is_pending = answer.points.iter().any(|point| point.state == "deleted");
+        RetentionCommand::Delete { points: Points { points, connection }, last, why } => {
+            let request = api::DeletePointsRequest { point_ids: points, why, last };
+            let answer = connection.open()?.call(api::point_calls::delete(), &request).await?;
+            let is_pending =
+                answer.points.iter().any(|point| point.state == api::RetentionState::Deleted);
             (answer, if is_pending { "bring them back with `outrider point undelete`" } else { "" })
         }
-        RetentionCommand::Undelete(points) => {
-            let answer = points.connection.open()?.undelete_points(request(&points)).await?;
+        RetentionCommand::Undelete(Points { points, connection }) => {
+            let request = api::PointIds { point_ids: points };
+            let answer = connection.open()?.call(api::point_calls::undelete(), &request).await?;
             let held = answer.points.iter().any(|point| !point.held_by.is_empty());
             (answer, if held { "held; end the hold with `outrider point release`" } else { "" })
         }
-        RetentionCommand::Hold { points, why } => {
-            let request = rpc::PointsRequest { why, ..request(&points) };
-            let answer = points.connection.open()?.hold_points(request).await?;
+        RetentionCommand::Hold { points: Points { points, connection }, why } => {
+            let request = api::HoldRequest { point_ids: points, why };
+            let answer = connection.open()?.call(api::point_calls::hold(), &request).await?;
             (answer, "end the hold with `outrider point release`")
         }
-        RetentionCommand::Release(points) => {
-            (points.connection.open()?.release_points(request(&points)).await?, "")
+        RetentionCommand::Release(Points { points, connection }) => {
+            let request = api::PointIds { point_ids: points };
+            (connection.open()?.call(api::point_calls::release(), &request).await?, "")
         }
-        RetentionCommand::Lock { points, until, long_lock } => {
-            let request =
-                rpc::PointsRequest { until_unix_ms: until, long_lock, ..request(&points) };
-            return locked(points.connection.open()?.lock_points(request).await?, json);
+        RetentionCommand::Lock { points: Points { points, connection }, until, long_lock } => {
+            let request = api::LockRequest { point_ids: points, until_unix_ms: until, long_lock };
+            let answer = connection.open()?.call(api::point_calls::lock(), &request).await?;
+            return Ok(locked(&answer, json));
         }
         RetentionCommand::Why { point, connection } => {
-            let request = rpc::ExplainRetentionRequest { point_id: point, ..Default::default() };
-            let answer = connection.open()?.explain_retention(request).await?;
-            return explained(&answer, json);
+            let request = api::RetentionPreviewRequest { point_id: point, ..Default::default() };
+            let preview =
+                connection.open()?.call(api::retention_calls::preview(), &request).await?;
+            return explained(preview.points.into_iter().next(), json);
         }
     };
+
     if json {
-        output::result(true, &RetainedPoints::from(&answer));
+        output::result(true, &answer);
     } else {
         print(&answer.points);
-        effect::print(answer.effect.as_ref());
+        effect::print(&answer.effect);
         if !hint.is_empty() {
             eprintln!("{hint}");
         }
@@ -124,20 +124,20 @@ pub(crate) async fn run(command: RetentionCommand, json: bool) -> CommandResult 
 }
 
 /// Prints locked points. The command succeeds only if all storage nodes enforce the lock.
-fn locked(answer: rpc::KeptPoints, json: bool) -> CommandResult {
-    let lacking = &answer.lacking_nodes;
+fn locked(answer: &api::LockedPoints, json: bool) -> ExitCode {
+    let lacking = &answer.not_yet_enforced_by;
     if json {
-        output::result(lacking.is_empty(), &LockedPoints::from(&answer));
+        output::result(lacking.is_empty(), answer);
     } else {
         for kept in &answer.points {
-            let id = kept.point.as_ref().map(|p| p.point_id.as_str()).unwrap_or_default();
+            let id = &kept.point.point_id;
             println!("{id}  locked until {}", output::time(kept.locked_until_unix_ms));
         }
-        eprintln!("enforced by {} storage nodes", answer.storage_nodes.len());
-        effect::print(answer.effect.as_ref());
+        eprintln!("enforced by {} storage nodes", answer.enforced_by.len());
+        effect::print(&answer.effect);
     }
     if lacking.is_empty() {
-        return Ok(ExitCode::SUCCESS);
+        return ExitCode::SUCCESS;
     }
     if !json {
         eprintln!(
@@ -145,15 +145,15 @@ fn locked(answer: rpc::KeptPoints, json: bool) -> CommandResult {
             lacking.join(", ")
         );
     }
-    Ok(ExitCode::FAILURE)
+    ExitCode::FAILURE
 }
 
-fn explained(answer: &rpc::KeptPoints, json: bool) -> CommandResult {
-    let Some(point) = answer.points.first() else {
+fn explained(point: Option<api::RetainedPoint>, json: bool) -> CommandResult {
+    let Some(point) = point else {
         return Err(CommandError::new("the recovery point was just removed"));
     };
     if json {
-        output::result(true, &ExplanationOutput { point: point.into() });
+        output::result(true, &ExplanationOutput { point });
         return Ok(ExitCode::SUCCESS);
     }
     println!("state       {}", point.state);

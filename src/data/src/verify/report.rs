@@ -7,11 +7,10 @@ use std::process::ExitCode;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
-use outrider_api::verification::{PointVerification, VerificationReport};
+use outrider_api as api;
 use outrider_process::identity::sign;
 use outrider_process::io::fs::FsError;
 use outrider_process::io::partial::write_complete;
-use outrider_proto::rpc;
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
@@ -44,7 +43,7 @@ pub(crate) struct Signature {
 struct ReportOutput {
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
-    report: VerificationReport,
+    report: api::VerificationReport,
 }
 
 fn public_key(text: &str) -> Result<[u8; 32], &'static str> {
@@ -53,14 +52,13 @@ fn public_key(text: &str) -> Result<[u8; 32], &'static str> {
 }
 
 pub(super) async fn make(args: Report, json: bool) -> CommandResult {
-    let request = rpc::VerificationReportRequest { group: args.group.unwrap_or_default() };
-    let signed = args.connection.open()?.verification_report(request).await?;
-    let report: VerificationReport = serde_json::from_str(&signed.report)?;
-    let key = BASE64_STANDARD.encode(&signed.public_key);
+    let api::SignedReport { report, signed_text, signature, key } =
+        fetch(&args.connection, args.group.unwrap_or_default()).await?;
     if let Some(to) = &args.to {
-        write(to, signed.report.as_bytes())?;
-        write(&to.with_added_extension("sig"), &signed.signature)?;
+        write(to, signed_text.as_bytes())?;
+        write(&to.with_added_extension("sig"), &decode(&signature)?)?;
     }
+
     if json {
         output::result(true, &ReportOutput { key: Some(key), report });
     } else {
@@ -76,7 +74,7 @@ pub(super) async fn check(args: Signature, json: bool) -> CommandResult {
     let (report, signature) = (read(&args.file)?, read(&args.file.with_added_extension("sig"))?);
     let key = match args.key {
         Some(key) => key.to_vec(),
-        None => args.connection.open()?.verification_report(Default::default()).await?.public_key,
+        None => decode(&fetch(&args.connection, String::new()).await?.key)?,
     };
     if !sign::verify(&key, &report, &signature) {
         return Err(CommandError::new(format!(
@@ -86,7 +84,7 @@ pub(super) async fn check(args: Signature, json: bool) -> CommandResult {
         .because("the report was changed, or another fabric signed it")
         .hint("Get both files again, byte for byte, and the key of the fabric that made them."));
     }
-    let report: VerificationReport = serde_json::from_slice(&report)?;
+    let report: api::VerificationReport = serde_json::from_slice(&report)?;
     if json {
         output::result(true, &ReportOutput { key: None, report });
     } else {
@@ -95,6 +93,18 @@ pub(super) async fn check(args: Signature, json: bool) -> CommandResult {
         show(&report);
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn fetch(connection: &Connection, group: String) -> Result<api::SignedReport, CommandError> {
+    let query = api::VerificationReportQuery { group };
+
+    Ok(connection.open()?.call(api::report_calls::verification(), &query).await?)
+}
+
+fn decode(base64: &str) -> Result<Vec<u8>, CommandError> {
+    BASE64_STANDARD.decode(base64).map_err(|error| {
+        CommandError::new(format!("the coordinator has sent an invalid signature or key: {error}"))
+    })
 }
 
 fn write(path: &Path, content: &[u8]) -> Result<(), FsError> {
@@ -106,7 +116,7 @@ fn read(path: &Path) -> Result<Vec<u8>, CommandError> {
         .map_err(|e| CommandError::from(e).during(format!("cannot read {}", path.display())))
 }
 
-fn show(report: &VerificationReport) {
+fn show(report: &api::VerificationReport) {
     let rows = report.vms.iter().map(|vm| {
         let at = |level: &str| result(vm.verified.get(level));
         let points = match vm.damaged_points {
@@ -121,7 +131,7 @@ fn show(report: &VerificationReport) {
     });
     let headers =
         ["vm", "points", "presence", "content", "source", "restore", "boot", "restored in"];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[1, 7]));
+    output::right(output::table(headers, rows.collect()), &[1, 7]).print();
     let total = report.group.is_none().then(|| ("(all VMs)".to_owned(), &report.total));
     let rows = report.groups.iter().map(|(name, times)| (name.clone(), times)).chain(total).map(
         |(name, times)| {
@@ -134,11 +144,12 @@ fn show(report: &VerificationReport) {
         },
     );
     let headers = ["group", "vms measured", "one after another", "slowest vm"];
-    println!("\n{}", output::right(output::table(headers, rows.collect()), &[1, 2, 3]));
+    println!();
+    output::right(output::table(headers, rows.collect()), &[1, 2, 3]).print();
 }
 
-fn result(check: Option<&PointVerification>) -> String {
-    let Some(PointVerification { result, .. }) = check else { return "-".to_owned() };
+fn result(check: Option<&api::PointVerification>) -> String {
+    let Some(api::PointVerification { result, .. }) = check else { return "-".to_owned() };
     let age = output::ago(result.unix_ms);
     if result.ok { age } else { format!("FAILED {age}") }
 }

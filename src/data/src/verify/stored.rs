@@ -2,8 +2,9 @@
 
 use std::time::Instant;
 
+use outrider_api as api;
 use outrider_client::Operator;
-use outrider_proto::model::{required, vm_key};
+use outrider_proto::model::required;
 use outrider_proto::rpc;
 use outrider_repository::{OpenPoint, missing_records};
 use outrider_terminal::CommandError;
@@ -36,14 +37,14 @@ pub(super) async fn run(
 pub(super) async fn newest(
     operator: &Operator,
     which: &PointArgs,
-    request: rpc::RestoresRequest,
+    request: api::BulkRestoreRequest,
 ) -> Result<(Vec<String>, Vec<Finding>), CommandError> {
     let (mut ids, mut without) = (which.point.clone(), Vec::new());
     if ids.is_empty() {
-        for planned in operator.plan_restores(request).await?.restores {
-            let newest = match vm_key("PlannedRestore", planned.vm.as_ref()) {
-                Ok(vm) => operator.points(&vm.to_string()).await?.pop(),
-                Err(_) => None,
+        for planned in operator.choose_points(&request).await? {
+            let newest = match planned.vm.as_str() {
+                "" => None,
+                vm => operator.last_point(vm).await?,
             };
             let why = planned.obstacles.first().map_or("it has no recovery point", String::as_str);
             match newest {
@@ -66,7 +67,7 @@ async fn check(
     let point = required("ReadAccessReply", "point", access.point.as_ref())?;
     let damaged = match content {
         true => read_copies(operator, &point.point_id, json).await?,
-        false => Some(point.clone()).filter(|point| !point.damage.is_empty()),
+        false => Some(api::RecoveryPoint::from(point)).filter(|point| !point.damage.is_empty()),
     };
     let failure = match damaged {
         // This is not a result, so it is not recorded as one.
@@ -77,13 +78,12 @@ async fn check(
         None => absent(operator, &access).await?,
     };
     let (point_id, took_ms) = (point.point_id.clone(), millis_since(began));
-    let request = rpc::RecordVerificationRequest {
-        point_id: point_id.clone(),
-        level: if content { "content" } else { "presence" }.to_owned(),
+    let request = api::NewVerification {
+        level: if content { api::StoredLevel::Content } else { api::StoredLevel::Presence },
         failure: failure.clone(),
         took_ms,
     };
-    operator.record_verification(request).await?;
+    operator.call(api::point_calls::record_verification().of(&point_id), &request).await?;
     Ok(Finding { vm_name: point.vm_name.clone(), point_id, took_ms, failure })
 }
 
@@ -92,13 +92,13 @@ async fn read_copies(
     operator: &Operator,
     id: &str,
     json: bool,
-) -> Result<Option<rpc::Point>, CommandError> {
+) -> Result<Option<api::RecoveryPoint>, CommandError> {
     let mut reply = read_all(operator, id.to_owned(), String::new(), json).await?;
     match reply.nodes.iter().find(|node| node.state != "done") {
-        Some(rpc::NodeVerify { node, state, .. }) => Err(CommandError::new(format!(
+        Some(api::NodeVerification { node, state, .. }) => Err(CommandError::new(format!(
             "storage node {node} is {state}; `outrider status` says what to do, then verify again"
         ))),
-        None => Ok(reply.damaged.pop()),
+        None => Ok(reply.damaged_points.pop()),
     }
 }
 

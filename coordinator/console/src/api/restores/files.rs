@@ -4,9 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use outrider_api::files::{FileHistory, FileInPoint, FileQuery, FileVersionQuery, PointFiles};
-use outrider_api::jobs::JobAnswer;
-use outrider_api::restores::FileRestoreRequest;
+use outrider_api as api;
+use outrider_api::{FileHistory, FileInPoint, FileQuery, FileVersionQuery, PointFiles};
+use outrider_coordinator::api::operator::FileDestination;
 use outrider_proto::rpc;
 use outrider_proto::workload::WorkloadAction;
 use tokio::sync::oneshot;
@@ -33,7 +33,9 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn list(call: Call, query: FileQuery) -> ApiResult<PointFiles> {
-    select(&call, query, FileSelection::List { limit: MAX_ENTRIES }).await
+    let selection = FileSelection::List { limit: MAX_ENTRIES, after: query.after.clone() };
+
+    select(&call, query, selection).await
 }
 
 async fn search(call: Call, query: FileQuery) -> ApiResult<PointFiles> {
@@ -41,12 +43,11 @@ async fn search(call: Call, query: FileQuery) -> ApiResult<PointFiles> {
     if name.is_empty() {
         return Err(ApiError::bad_request("send a part of the `name` to search for"));
     }
-    select(
-        &call,
-        query,
-        FileSelection::Search { name, limit: MAX_ENTRIES, timeout: SEARCH_TIMEOUT },
-    )
-    .await
+
+    let after = query.after.clone();
+    let selection =
+        FileSelection::Search { name, limit: MAX_ENTRIES, timeout: SEARCH_TIMEOUT, after };
+    select(&call, query, selection).await
 }
 
 async fn versions(
@@ -62,6 +63,10 @@ async fn versions(
         (!point.is_empty()).then(|| visible.point(&point, "")).transpose()?.map(|point| point.id);
     let mut left = visible.state.history(&visible.vm(&vm)?);
     while left.pop_if(|point| first.is_some_and(|first| point.id != first)).is_some() {}
+    if first.is_some() && left.is_empty() {
+        return Err(ApiError::bad_request(format!("{point} is not a backup of VM {vm:?}")));
+    }
+
     let _permit = call.console.files.permit()?;
     let mut points = Vec::new();
     while let Some(point) = left.pop_if(|_| points.is_empty() || began.elapsed() < VERSIONS_TIMEOUT)
@@ -133,25 +138,27 @@ async fn download(call: Call, query: FileQuery) -> ApiResult<FileDownload> {
     Ok(FileDownload { name, size, body })
 }
 
-async fn restore_into_vm(call: Call, request: FileRestoreRequest) -> ApiResult<JobAnswer> {
-    restore(&call, request, String::new()).await
+async fn restore_into_vm(
+    call: Call,
+    request: api::FileRestoreRequest,
+) -> ApiResult<api::JobAnswer> {
+    Ok(call.operator().restore_files(FileDestination::IntoVm, request).await?)
 }
 
-async fn restore_onto_host(call: Call, request: FileRestoreRequest) -> ApiResult<JobAnswer> {
-    restore(&call, request, call.parameter("host")).await
+async fn restore_in_place(
+    call: Call,
+    request: api::FileRestoreRequest,
+) -> ApiResult<api::JobAnswer> {
+    Ok(call.operator().restore_files(FileDestination::InPlace, request).await?)
 }
 
-async fn restore(call: &Call, request: FileRestoreRequest, host: String) -> ApiResult<JobAnswer> {
-    let FileRestoreRequest { point, vm, paths, disk, volume, folder, no_acls } = request;
-    let request = rpc::RestoreFilesRequest {
-        point_id: call.visible().point(&point, &vm)?.id.to_string(),
-        files: Some(rpc::WantedFiles { paths, disk, volume }),
-        host,
-        folder,
-        no_acls,
-        ..Default::default()
-    };
-    Ok((&call.operator().restore_files(request).await?).into())
+async fn restore_onto_host(
+    call: Call,
+    request: api::FileRestoreRequest,
+) -> ApiResult<api::JobAnswer> {
+    let host = call.parameter("host");
+
+    Ok(call.operator().restore_files(FileDestination::Host(&host), request).await?)
 }
 
 async fn select(call: &Call, query: FileQuery, selection: FileSelection) -> ApiResult<PointFiles> {
@@ -180,8 +187,8 @@ async fn access(call: &Call, query: &FileQuery) -> ApiResult<PointAccess> {
     }
     // The ticket is for this coordinator, which reads on behalf of the user.
     let reader = call.operator().on_behalf_of(identity.peer().name.clone());
-    let request = rpc::ReadAccessRequest { point_id, ..Default::default() };
-    let reply = Arc::new(reader.grant_access(request).await?);
+    let request = outrider_api::ReadAccessRequest { point_id, ..Default::default() };
+    let reply = Arc::new(reader.grant_access(request).await?.access.0);
     files.remember_access(key, Arc::clone(&reply), now);
     Ok(PointAccess { reply, identity })
 }

@@ -157,7 +157,7 @@ export const files = definePage({
     if (!may("restore-operator")) return [title, h("p", null, t("notAllowed"))];
     if (points.length === 0) return [title, h("p", null, t("noPoints"))];
     const { point, disk, volume, path, name: wanted } = place;
-    const other = (event) => (location.hash = address(vm, { ...place, point: event.target.value }));
+    const other = (event) => (location.hash = address(vm, { ...place, point: event.target.value, after: "" }));
     const input = h("input", { type: "search", name: "search", placeholder: t("searchFiles"), "aria-label": t("searchFiles"), value: wanted ?? "" });
     const search = (event) => {
       event.preventDefault();
@@ -166,6 +166,9 @@ export const files = definePage({
     const placeOf = (entry) =>
       wanted ? { point, disk: entry.disk, volume: entry.volume, path: entry.path } : { point, disk, volume, path: below(looked.path, entry.name) };
     const rows = wanted ? looked.found : looked.entries;
+    const pageLink = (text, after) => h("a", { class: "button", href: address(vm, { ...place, after }) }, text);
+    const isPart = Boolean(place.after || looked.next);
+    const pages = isPart && h("p", { class: "buttons" }, place.after && pageLink(t("files.firstPage"), ""), looked.next && pageLink(wanted ? t("files.searchOn") : t("files.nextEntries"), looked.next));
     const notes = [
       ...omissions(points.find((one) => one.point_id === point)),
       ...(looked.doubts ?? []),
@@ -187,8 +190,9 @@ export const files = definePage({
       ),
       crumbs(vm, place, looked.drive ?? (disk && looked.found?.[0]?.drive)),
       notes.map((note) => h("p", null, badge("warn", note))),
+      pages,
       looked.volumes && (looked.volumes.length ? volumeTable(vm, point, looked.volumes) : empty(t("noVolumes"))),
-      rows && (rows.length ? entryTable(vm, rows, placeOf, Boolean(wanted), runs) : h("p", { class: "quiet" }, t(wanted ? "nothingFound" : "emptyFolder"))),
+      rows && (rows.length ? entryTable(vm, rows, placeOf, Boolean(wanted), runs) : h("p", { class: "quiet" }, isPart && wanted ? t("files.noneHere") : t(wanted ? "nothingFound" : "emptyFolder"))),
     ];
   },
 });

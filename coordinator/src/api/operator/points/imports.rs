@@ -1,6 +1,7 @@
 //! Lets an operator's machine import recovery points: hands out keys and a ticket, and commits on
 //! receipts.
 
+use outrider_api as api;
 use outrider_control::receipts::{CommitEvidence, MissingReceipts, verify};
 use outrider_control::sessions::wire_layout;
 use outrider_control::wire;
@@ -20,7 +21,8 @@ use outrider_state::workloads::Lineage;
 use outrider_state::{Change, Outcome, Refusal, State};
 use tonic::Status;
 
-use crate::api::operator::{OperatorService, no_keys, view};
+use super::view;
+use crate::api::operator::{OperatorService, no_keys};
 use crate::api::refused;
 use crate::points::commit::{claims, committed, judge, receipts_lacking, superseded};
 use crate::recovery::points::{RootKeys, from_records};
@@ -158,15 +160,13 @@ impl OperatorService {
 
     pub async fn begin_import(
         &self,
-        r: rpc::BeginImportRequest,
-    ) -> Result<rpc::ImportAccess, Status> {
-        let peer = self.caller.clone();
-        let source = ImportSource::parse(r.source.as_ref()).map_err(invalid)?;
-        let from: DomainId = parse("BeginImportRequest", "domain", &r.domain).map_err(invalid)?;
+        request: api::BeginImportRequest,
+    ) -> Result<api::ImportAccess, Status> {
+        let source = ImportSource::parse(Some(&request.source.0)).map_err(invalid)?;
+        let from: DomainId =
+            parse("BeginImportRequest", "domain", &request.domain).map_err(invalid)?;
         let ring = self.leader.keys().ok_or_else(no_keys)?;
-        if let Some(point) = &r.source {
-            self.import_workload(point, &source.vm).await?;
-        }
+        self.import_workload(&request.source.0, &source.vm).await?;
         let state = self.read(State::clone);
         self.leader.secure_keys().await.map_err(|why| {
             Status::unavailable(format!(
@@ -174,13 +174,13 @@ impl OperatorService {
             ))
         })?;
         let source_keys = ring.domain(state.keys.as_ref(), Some(from)).ok();
-        if source_keys.is_none() && !r.has_keys {
+        if source_keys.is_none() && !request.has_keys {
             return Err(Status::failed_precondition(
                 "this fabric does not have the keys of the point: add --kit with the recovery kit of the fabric that made the folder",
             ));
         }
         let listed = source.listed(&state).map_err(|refusal| refused(&refusal))?;
-        self.record_former_fabric(&r.former_fabric).await?;
+        self.record_former_fabric(&request.former_fabric).await?;
 
         let (domain, (point, epoch)) = match listed {
             Some(point) => {
@@ -202,11 +202,12 @@ impl OperatorService {
         };
         let keys = ring.domain(state.keys.as_ref(), domain);
         let keys = keys.map_err(|error| Status::data_loss(error.to_string()))?.keys;
-        let mut ticket = self.import_ticket(&source, (point, epoch), keys.domain, peer.name);
+        let mut ticket =
+            self.import_ticket(&source, (point, epoch), keys.domain, self.caller.name.clone());
         // Under other keys, the id of a patched chunk follows from a base that was sent before.
         ticket.operations = ticket.operations.and(Operations::RESTORE);
         let ticket = ring.sign(&ticket);
-        Ok(rpc::ImportAccess {
+        let access = rpc::ImportAccess {
             point_id: point.to_string(),
             job_id: job_of(point).to_string(),
             lease_epoch: epoch.0,
@@ -217,19 +218,23 @@ impl OperatorService {
             may_read: true,
             patches: true,
             listed: listed.map(|point| view::point(&state, point)),
-        })
+        };
+        Ok(api::ImportAccess { access: api::Encoded(access) })
     }
 
     pub async fn commit_import(
         &self,
-        r: rpc::CommitImportRequest,
-    ) -> Result<rpc::CommitReply, Status> {
-        let source = ImportSource::parse(r.source.as_ref()).map_err(invalid)?;
-        let origin = match r.source_lock_unix_ms {
+        request: api::CommitImportRequest,
+    ) -> Result<api::ImportResult, Status> {
+        let commit = request.commit.0;
+        let source = ImportSource::parse(commit.source.as_ref()).map_err(invalid)?;
+        let origin = match commit.source_lock_unix_ms {
             None => "imported from a folder",
             Some(_) => "imported from an off-site target",
         };
-        self.commit_imported(r, &source, origin).await
+
+        let outcome = self.commit_imported(commit, &source, origin).await?;
+        Ok(api::ImportResult { outcome: api::Encoded(outcome) })
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use outrider_api as api;
 use outrider_postgres::{FetchAnswer, LogEntry};
 use outrider_proto::ids::{ChunkId, JobId, PointId, VmIncarnation, VmKey};
 use outrider_proto::{model, rpc};
@@ -148,8 +149,10 @@ impl PointIndex {
 
 /// The newest sound point among those of one VM, as a coordinator lists them.
 #[must_use]
-pub fn latest_point(history: &[rpc::Point]) -> Option<&rpc::Point> {
-    order::preferred(history, |p| (p.missing_places, (!p.suspicion.is_empty()).then_some(())))
+pub fn latest_point(history: &[api::RecoveryPoint]) -> Option<&api::RecoveryPoint> {
+    order::preferred(history, |point| {
+        (u64::from(!point.damage.is_empty()), (!point.suspicion.is_empty()).then_some(()))
+    })
 }
 
 /// A point with the fields that select it.
@@ -247,19 +250,15 @@ mod tests {
             let named = names::point(state, "", &name).map(|point| point.id).ok();
             assert_eq!(named, (mark == marked).then_some(sound), "a suspect one needs its id");
             assert_eq!(state.latest_before(&vm, u64::MAX - 1).map(|p| p.id), Some(expected));
-            let listed = crate::api::operator::list_points(
-                state,
-                &rpc::ListPointsRequest { vm: name.clone(), with_ways_back: false },
-            )
-            .expect("a VM");
+            let listed = super::super::list::all_points(state, &name, false).expect("a VM");
             assert_eq!(latest_point(&listed).expect("a point").point_id, expected.to_string());
         }
     }
 
     #[test]
     fn a_damaged_point_is_the_latest_only_if_all_are_damaged() {
-        let damaged = rpc::Point { missing_places: 1, ..point(1, "web", 2, 2) };
-        let history = [point(1, "web", 1, 1), damaged];
+        let damaged = rpc::Point { damage: "lost".into(), ..point(1, "web", 2, 2) };
+        let history: Vec<api::RecoveryPoint> = api::list(&[point(1, "web", 1, 1), damaged]);
         assert_eq!(latest_point(&history), Some(&history[0]));
         assert_eq!(latest_point(&history[1..]), Some(&history[1]));
     }

@@ -1,5 +1,7 @@
 //! Gives an operator read access to a recovery point.
 
+use outrider_api as api;
+use outrider_control::sessions::wire_layout;
 use outrider_postgres::FetchAnswer;
 use outrider_proto::ids::{DomainId, PointId, VmKey};
 use outrider_proto::layout::Layout;
@@ -10,35 +12,35 @@ use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, Outcome, Refusal, State};
 use tonic::Status;
 
-use super::database;
+use super::{database, view};
 use crate::api::operator::refusals::{self, named};
-use crate::api::operator::{OperatorService, names, no_keys, view};
+use crate::api::operator::{OperatorService, names, no_keys};
 use crate::api::{proposal, refused};
 use crate::identity::keys::{KeyRing, wrapped};
 use crate::leader::{Leader, operator_ticket};
-use outrider_control::sessions::wire_layout;
 
 impl OperatorService {
     /// Returns ticket, keys and layout, and records the access in the audit log.
     pub async fn grant_access(
         &self,
-        r: rpc::ReadAccessRequest,
-    ) -> Result<rpc::ReadAccessReply, Status> {
-        let peer = self.caller.clone();
+        request: api::ReadAccessRequest,
+    ) -> Result<api::ReadAccess, Status> {
+        let request = rpc::ReadAccessRequest::from(request);
         let now_ms = self.now();
-        let answer = self.read_copy(|state| find(state, &r, database::doubt(state), now_ms))?;
+        let answer =
+            self.read_copy(|state| find(state, &request, database::doubt(state), now_ms))?;
         let point = self.read(|state| point_of(state, &answer).cloned());
         let is_first = self.read(|state| {
             let read = state.retention.readers.iter().filter(|(_, until)| **until > self.now());
             let mut read = read.filter_map(|(id, _)| state.points.get(id));
             read.all(|it| point.as_ref().is_none_or(|point| point.vm != it.vm))
         });
-        let access = grant(&self.leader, &r, answer, &peer.name).await?;
+        let access = grant(&self.leader, &request, answer, &self.caller.name).await?;
         // One recovery reads thousands of WAL files, which would displace the rest of the audit log.
         if let Some(point) = point.filter(|point| is_first || !point.vm.is_log()) {
             self.note("read recovery point", &point.vm_name).await?;
         }
-        Ok(access)
+        Ok(api::ReadAccess { access: api::Encoded(access) })
     }
 }
 

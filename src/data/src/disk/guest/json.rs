@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use outrider_api::files::FileProperties;
+use outrider_api::FileProperties;
 use serde::Serialize;
 
 #[derive(Serialize)]

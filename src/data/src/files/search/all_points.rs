@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use outrider_api::files::SearchMatch;
+use outrider_api::SearchMatch;
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use indicatif::ProgressBar;
+use outrider_api as api;
 use outrider_proto::risk::Risk;
-use outrider_proto::rpc;
 use outrider_terminal::output::{self, bytes};
 use serde::Serialize;
 
@@ -23,7 +23,7 @@ pub(super) struct ImportEstimate {
 }
 
 impl ImportEstimate {
-    pub(super) fn new(points: usize, read_bytes: u64, status: &rpc::StatusReply) -> Self {
+    pub(super) fn new(points: usize, read_bytes: u64, status: &api::FabricStatus) -> Self {
         let replicas = status.layout.as_ref().map_or(1, |layout| layout.replicas.max(1));
         let free_bytes = status.storage.iter().map(|node| node.free_bytes).sum();
         Self { points, read_bytes, stored_bytes: read_bytes * u64::from(replicas), free_bytes }
