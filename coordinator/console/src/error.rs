@@ -94,11 +94,13 @@ impl ApiError {
     }
 
     fn of_status(status: &Status) -> Self {
-        let known = detail(status)
-            .and_then(|detail| Some((error_code::find(&detail.code)?, detail.message)));
-        if let Some((code, message)) = known {
-            return Self::new(code, message);
+        if let Some(detail) = detail(status)
+            && let Some(code) = error_code::find(&detail.code)
+        {
+            let error = Self::new(code, detail.message);
+            return if detail.hint.is_empty() { error } else { error.hint(detail.hint) };
         }
+
         // The message already says what is wrong with the request.
         let objection = |http| Self::with_status(http, status.message()).hint("");
         match status.code() {
