@@ -4,3 +4,4 @@ pub mod actor;
 pub mod passwords;
 pub mod scope;
 pub(crate) mod values;
+pub(crate) mod wording;

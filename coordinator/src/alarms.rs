@@ -9,7 +9,7 @@ pub mod notify;
 mod rules;
 
 use outrider_control::alarm::Alarm;
-use outrider_control::alarm_rules;
+use outrider_control::{alarm_rules, approvals};
 
 use crate::leader::Leader;
 
@@ -23,6 +23,7 @@ pub fn active(leader: &Leader) -> Vec<Alarm> {
     let of_vms =
         leader.member().replica().read(|state| alarm_rules::of_vms(state, &overview, now_ms));
     alarms.extend(leader.ask(|controllers, cx| controllers.alarms(of_vms, cx)));
+    alarms.extend(of_requests(leader, now_ms));
     leader.outdated.add_alarms(&mut alarms, leader.now());
     alarms
 }
@@ -44,6 +45,16 @@ pub(crate) fn own(leader: &Leader) -> Vec<Alarm> {
         alarms.extend(of_members(leader, true));
     }
     alarms
+}
+
+fn of_requests(leader: &Leader, now_ms: u64) -> Vec<Alarm> {
+    let settings = &leader.settings().retention;
+    if !settings.needs_approval() {
+        return Vec::new();
+    }
+
+    let replica = leader.member().replica();
+    replica.read(|state| approvals::alarms(state, settings.local_approver, now_ms))
 }
 
 fn of_members(leader: &Leader, settled: bool) -> Vec<Alarm> {

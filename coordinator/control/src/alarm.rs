@@ -90,6 +90,8 @@ codes! {
     SpaceNotCollected = "space-not-collected",
     /// Recovery points keep the retention policy of a former group until an operator accepts the new one.
     RetentionUnconfirmed = "retention-unconfirmed",
+    /// An operator has asked for something that a second one has to agree to.
+    ApprovalPending = "approval-pending",
     /// Jobs on an off-site target fail, or its storage node is offline.
     TargetFailing = "target-failing",
     /// Objects on a target were hidden or overwritten.

@@ -13,6 +13,7 @@ mod action;
 pub mod admission;
 pub mod alarm;
 pub mod alarm_rules;
+pub mod approvals;
 pub mod capacity;
 pub mod clocks;
 mod context;

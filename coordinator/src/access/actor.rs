@@ -10,12 +10,9 @@ use outrider_state::State;
 use outrider_state::access::audit::AuditedChange;
 use outrider_state::access::users::{UserChange, UserRefusal};
 use outrider_state::change::Change;
-use outrider_state::coordinators::recovery::RecoveryChange;
-use outrider_state::groups::change::GroupChange;
-use outrider_state::jobs::{NewJob, RestoreKind, Work};
-use outrider_state::standby::StandbyChange;
 
 use crate::access::scope::Scope;
+use crate::access::wording::describe;
 
 tokio::task_local! {
     static ACTOR: Actor;
@@ -70,7 +67,10 @@ pub(crate) fn entry_for(state: &State, change: &Change) -> Option<AuditedChange>
     if matches!(change, Change::Audited(_)) || only_looks(change) {
         return None;
     }
-    entry(|| describe(state, change))
+    entry(|| {
+        let (action, object) = describe(state, change);
+        (action.to_owned(), object)
+    })
 }
 
 fn entry(describe: impl FnOnce() -> (String, String)) -> Option<AuditedChange> {
@@ -91,192 +91,8 @@ pub fn noted(action: &str, object: &str) -> Option<Change> {
     entry(|| (action.to_owned(), object.to_owned())).map(|entry| Change::Audited(Box::new(entry)))
 }
 
-/// Action and object of a change, for the audit log.
-pub fn describe(state: &State, change: &Change) -> (String, String) {
-    let group = |id| state.groups.get(id).map_or_else(String::new, |group| group.name.clone());
-    let job = |id| state.jobs.get(id).map_or_else(String::new, |job| job.vm_name.clone());
-    let vm = |key| state.vms.get(key).map_or_else(|| format!("{key}"), |vm| vm.name.clone());
-    let (action, object) = match change {
-        Change::Group(change) => match &**change {
-            GroupChange::Create { group, .. } => ("create group", group.name.clone()),
-            GroupChange::Edit { id, .. } => ("change group", group(id)),
-            GroupChange::Delete { id } => ("delete group", group(id)),
-        },
-        Change::PauseVm { vm: key, by } => {
-            (if by.is_some() { "pause VM" } else { "resume VM" }, vm(key))
-        }
-        Change::LimitHost { host, jobs: None, .. } => ("limit bandwidth", host.clone()),
-        Change::LimitHost { host, .. } => ("limit host", host.clone()),
-        Change::Standby(change) => match &**change {
-            StandbyChange::SetPolicy(id, Some(policy)) => {
-                ("set standby policy", format!("{} on {}", group(id), policy.hosts.join(", ")))
-            }
-            StandbyChange::SetPolicy(id, None) => ("remove standby policy", group(id)),
-            StandbyChange::Begin(all) => (
-                "start standby operation",
-                Vec::from_iter(all.iter().map(|(key, it)| format!("{} of {}", it.kind, vm(key))))
-                    .join(", "),
-            ),
-            _ => ("change standby", String::new()),
-        },
-        Change::Guest { name, .. } => ("change guest", name.clone()),
-        Change::Alerts(change) => change.describe(),
-        Change::ConfirmRecoveryKit { .. } => ("confirm stored recovery kit", String::new()),
-        Change::ForgetVm { vm: key } => ("forget VM", vm(key)),
-        Change::AdoptLineage(lineage) => {
-            ("import workload", lineage.instances.last().map(vm).unwrap_or_default())
-        }
-        Change::InheritVm { vm: key, from } | Change::SupersedeVm { vm: key, from, .. } => {
-            ("continue history", format!("{} from {from}", vm(key)))
-        }
-        Change::CreateJob(new) => return new_job(state, new),
-        Change::Cancel { job: id, .. } => ("cancel job", job(*id)),
-        Change::SettleVm { vm: key } => ("settle deleted VM", vm(key)),
-        Change::ReleaseTracking { vm: key, .. } => ("release change tracking", vm(key)),
-        Change::ExcludeDisk { vm: key, disk, excluded } => (
-            if *excluded { "exclude disk" } else { "include disk" },
-            format!("{} of {}", disk.id, vm(key)),
-        ),
-        Change::ConfirmGuardians { subject, confirmed: true } => {
-            ("confirm stored guardians", subject.clone())
-        }
-        Change::ConfirmGuardians { subject, .. } => ("withdraw stored guardians", subject.clone()),
-        Change::RetireHost { host, .. } => ("retire host", host.clone()),
-        Change::KeepHost { host } => ("keep host", host.clone()),
-        Change::ForgetHost { host, .. } => ("forget host", host.clone()),
-        Change::CreateToken(new) => {
-            ("create join token", new.name.clone().unwrap_or_else(|| new.role.to_string()))
-        }
-        Change::RevokeToken { .. } => ("revoke join token", String::new()),
-        Change::Recovery(change) if matches!(**change, RecoveryChange::Confirm { .. }) => {
-            ("confirm recovery", String::new())
-        }
-        Change::Users(change) => return person(change),
-        Change::Many(all)
-            if let [Change::Users(first), _] = &all[..]
-                && let UserChange::RemoveToken { name } = &**first =>
-        {
-            ("take over API token", name.clone())
-        }
-        Change::Distrust(new) => ("distrust host", new.host.clone()),
-        Change::RotateKey { key_id, .. } => ("rotate key-encryption key", key_id.clone()),
-        Change::ClearUnusualChange { vm: key, expected } => {
-            (if *expected { "accept unusual change" } else { "clear unusual change" }, vm(key))
-        }
-        Change::AcceptUnassessed { vm: key, .. } => {
-            ("accept unfinished check for unusual change", vm(key))
-        }
-        Change::Offsite(change) => change.describe(state),
-        Change::Import(change) => change.describe(),
-        Change::Verified { point, level, .. } => {
-            ("verify recovery point", format!("{point} ({})", level.name()))
-        }
-        Change::Retention(change) => return change.describe(state),
-        Change::Layout(change) => return change.describe(),
-        Change::StorageDisk { node, .. } => ("accept empty storage node", node.clone()),
-        Change::Revocation(change) => return change.describe(),
-        other => return (words(other), String::new()),
-    };
-    (action.to_owned(), object)
-}
-
-fn new_job(state: &State, new: &NewJob) -> (String, String) {
-    let vm = || state.vms.get(&new.vm).map_or_else(|| new.vm.to_string(), |vm| vm.name.clone());
-    match &new.work {
-        Work::Backup { .. } | Work::WayBack(_) => ("back up".to_owned(), vm()),
-        Work::Standby(_) => ("operate standby".to_owned(), vm()),
-        Work::Cleanup { .. } => ("clean up".to_owned(), vm()),
-        Work::Restore(restore) => {
-            let point = state.points.get(&restore.point);
-            let of = point
-                .filter(|_| !restore.is_rollback())
-                .map_or_else(vm, |point| point.vm_name.clone());
-            let action = match &restore.kind {
-                RestoreKind::Disk(disk) => {
-                    return (
-                        "restore disk".to_owned(),
-                        format!("{of}: {}", restore.describe_disk(disk)),
-                    );
-                }
-                RestoreKind::Files(files) => {
-                    return (
-                        "restore files".to_owned(),
-                        format!("{of}: {}", restore.describe_files(files)),
-                    );
-                }
-                RestoreKind::Test(_) => "test restore",
-                RestoreKind::Rollback(_) => "roll back",
-                RestoreKind::Vm | RestoreKind::Instant => {
-                    if restore.options.overwrite {
-                        "restore over"
-                    } else {
-                        "restore"
-                    }
-                }
-            };
-            let object = if of == restore.name { of } else { format!("{of} as {}", restore.name) };
-            let taken = point.map(|it| outrider_state::retention::moment(it.taken_ms));
-            let source = taken.map(|it| format!(", as of {it}")).unwrap_or_default();
-            (action.to_owned(), format!("{object} on {}{source}", restore.host))
-        }
-    }
-}
-
-fn person(change: &UserChange) -> (String, String) {
-    let (action, object) = match change {
-        UserChange::AddUser { name, role, .. } => ("add user", format!("{name} ({role})")),
-        UserChange::CreateSetupLink { .. } => ("create setup link", String::new()),
-        UserChange::AddFirstUser { name, .. } => ("add first user", name.clone()),
-        UserChange::ChangeUser { name, role: Some(role), .. } => {
-            ("change role", format!("{name} ({role})"))
-        }
-        UserChange::ChangeUser { name, role: None, .. } => ("change password", name.clone()),
-        UserChange::RemoveUser { name } => ("remove user", name.clone()),
-        UserChange::BeginSession { .. } => ("log in", String::new()),
-        UserChange::EndSession { .. } => ("log out", String::new()),
-        UserChange::AddToken { name, role, .. } => ("create API token", format!("{name} ({role})")),
-        UserChange::RemoveToken { name } => ("remove API token", name.clone()),
-        UserChange::SeeFailures { .. } => ("see failed runs", String::new()),
-        UserChange::SetSecondFactor { user, sealed: Some(_), .. } => {
-            ("set second factor", user.clone())
-        }
-        UserChange::SetSecondFactor { user, sealed: None, .. } => {
-            ("remove second factor", user.clone())
-        }
-        UserChange::SetScope { user, groups } if groups.is_empty() => {
-            ("allow all groups", user.clone())
-        }
-        UserChange::SetScope { user, .. } => ("confine to groups", user.clone()),
-        UserChange::UseCode { user, .. } => ("use code", user.clone()),
-        UserChange::SetDirectoryUser { name, role, .. } => {
-            ("update directory user", format!("{name} ({role})"))
-        }
-        UserChange::ProviderLogin { name, role, .. } => {
-            ("log in by identity provider", format!("{name} ({role})"))
-        }
-    };
-    (action.to_owned(), object)
-}
-
-/// Converts `DeletePoint` to `delete point`. This gives new commands an audit entry before they
-/// have a description of their own.
-fn words(change: &Change) -> String {
-    let debug = format!("{change:?}");
-    let variant = debug.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
-    let mut words = String::new();
-    for letter in variant.chars() {
-        if letter.is_uppercase() && !words.is_empty() {
-            words.push(' ');
-        }
-        words.extend(letter.to_lowercase());
-    }
-    words
-}
-
 #[cfg(test)]
 mod tests {
-    use outrider_state::testing::key;
-
     use super::*;
 
     #[tokio::test]
@@ -290,11 +106,5 @@ mod tests {
         let (Some(act), true) = asked else { panic!("{asked:?}") };
         assert_eq!((act.by.as_str(), act.action.as_str()), ("ann", "keep host"));
         assert_eq!(act.object, "hv1");
-    }
-
-    #[test]
-    fn a_command_without_a_name_of_its_own_is_called_by_its_variant() {
-        let reported = describe(&State::default(), &Change::VmGone { vm: key(1) });
-        assert_eq!(reported, ("vm gone".to_owned(), String::new()));
     }
 }

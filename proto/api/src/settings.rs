@@ -25,7 +25,7 @@ calls! {
 
     /// the settings of the fabric, without secrets
     export: GET "/settings" () -> FabricSettings, Admin;
-    /// create and change what differs from such a document, of up to 4 MiB
+    /// apply settings; creates and changes what differs from such a document, of up to 4 MiB
     apply: POST "/settings" (ApplySettingsRequest) -> AppliedSettings, Admin, waits(MAX_APPLY_TIME),
         example(concat!(
             r#"{"settings": {"groups": [{"name": "nightly", "settings": {"keep": {"daily": "#,

@@ -60,7 +60,8 @@ impl OperatorService {
         request: api::TransferLeaderRequest,
     ) -> Result<api::NewLeader, Status> {
         let to = request.id;
-        self.note("transfer leader", &to.to_string()).await?;
+        let successor = if to == 0 { "any other coordinator".to_owned() } else { to.to_string() };
+        self.note("transfer leader", &successor).await?;
         tracing::info!(operator = self.caller.name, to, "asked to transfer leadership");
 
         let transferred = self.leader.member().transfer((to != 0).then_some(to)).await;

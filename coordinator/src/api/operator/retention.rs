@@ -118,10 +118,11 @@ impl OperatorService {
         let effect = effects::of_vms(&self.read(State::clone), &after, vms, self.now());
 
         if weakens {
-            self.approved(what).await?;
+            self.propose_approved(Change::Retention(Box::new(change)), what).await?;
+        } else {
+            self.keep(change).await?;
+            self.settled(what).await?;
         }
-        self.keep(change).await?;
-        self.settled(what).await?;
         Ok(effect)
     }
 

@@ -195,19 +195,16 @@ impl OperatorService {
         }
     }
 
-    /// Makes a change. `approval` names a step that weakens protection.
+    /// Makes a change. `approval` identifies a request that weakens protection.
     async fn change(
         &self,
         id: TargetId,
         change: TargetChange,
         approval: Option<&str>,
     ) -> Result<(), Status> {
-        if let Some(what) = approval {
-            self.approved(what).await?;
-        }
-        self.propose(change.of(id)).await?;
-        if let Some(what) = approval {
-            self.settled(what).await?;
+        match approval {
+            Some(identity) => self.propose_approved(change.of(id), identity).await?,
+            None => drop(self.propose(change.of(id)).await?),
         }
         self.leader.tell(|controllers, _| controllers.retry_target(id));
         // A recovery of the coordinators must not bring back older settings.

@@ -66,21 +66,6 @@ impl CertificateSelector {
     }
 }
 
-impl RevocationChange {
-    /// Action and object, for the audit log.
-    pub fn describe(&self) -> (String, String) {
-        let (action, of) = match self {
-            Self::Revoke { certificates, .. } => ("revoke certificate", certificates),
-            Self::Accept { certificates } => ("accept certificate again", certificates),
-        };
-        let object = match &of.key {
-            Some(key) => format!("{} (key {})", of.member, key.get(..12).unwrap_or(key)),
-            None => of.member.clone(),
-        };
-        (action.to_owned(), object)
-    }
-}
-
 impl State {
     /// Why a certificate with this name (`role/name`) and key is refused. `None` if it is accepted.
     pub fn revoked(&self, member: &str, key: &str) -> Option<&RevocationRecord> {

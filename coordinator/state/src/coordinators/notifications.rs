@@ -70,18 +70,6 @@ pub fn receiver_suffix(name: &str) -> String {
     format!(" [{name}]")
 }
 
-impl AlertChange {
-    /// Action and object for the audit log.
-    pub fn describe(&self) -> (&'static str, String) {
-        match self {
-            Self::SetReceiver { name, .. } => ("set alert receiver", name.clone()),
-            Self::RemoveReceiver { name } => ("remove alert receiver", name.clone()),
-            Self::Acknowledge { alarm, .. } => ("acknowledge alarm", alarm.clone()),
-            Self::Unacknowledge { alarms } => ("withdraw acknowledgement", alarms.join(", ")),
-        }
-    }
-}
-
 impl State {
     /// Records an accepted notification.
     pub(crate) fn alert_sent(&mut self, sent: SentNotification) -> Outcome {

@@ -156,59 +156,6 @@ impl TargetChange {
     }
 }
 
-impl OffsiteChange {
-    /// Action and object for the audit log.
-    pub fn describe(&self, state: &State) -> (&'static str, String) {
-        let target = state.offsite.targets.get(&self.target);
-        let name = target.map(|target| target.settings.name.clone()).unwrap_or_default();
-        match &self.change {
-            TargetChange::Set { settings, .. } if target.is_none() => {
-                ("add target", format!("{} ({})", settings.name, settings.url))
-            }
-            TargetChange::Set { .. } => ("change target", name),
-            TargetChange::Remove => ("remove target", name),
-            TargetChange::SetPolicy { name: policy, settings, .. } => {
-                ("set copy policy", format!("{policy} to {name}, keeping {}", settings.keep))
-            }
-            TargetChange::RemovePolicy { name } => ("remove copy policy", name.clone()),
-            TargetChange::RunPolicy { name, .. } => ("run copy policy", name.clone()),
-            TargetChange::Request { maintenance: true, .. } => ("maintain target", name),
-            TargetChange::Request { .. } => ("verify target", name),
-            TargetChange::DeleteCopies { points } => {
-                let points: Vec<_> = points.iter().take(20).map(ToString::to_string).collect();
-                ("delete off-site copy", format!("{} on {name}", points.join(", ")))
-            }
-            TargetChange::Retrieve { point } => {
-                ("retrieve recovery point", format!("{point} from {name}"))
-            }
-            TargetChange::ConfirmStop { vms } => {
-                let name =
-                    state.offsite.histories.get(&self.target).map_or(&name, |past| &past.name);
-                let vms =
-                    vms.iter().take(20).filter_map(|vm| Some(state.vms.get(vm)?.name.as_str()));
-                (
-                    "confirm stopped off-site copies",
-                    format!("{} to {name}", Vec::from_iter(vms).join(", ")),
-                )
-            }
-            TargetChange::Update { repository, update: CopyUpdate::Enrolled { label, .. } } => {
-                match label.as_str() {
-                    "" => ("accept local folder", name),
-                    label => ("enroll disk", format!("{label} ({repository}) for {name}")),
-                }
-            }
-            TargetChange::Queue { .. }
-            | TargetChange::GiveUp { .. }
-            | TargetChange::Update { .. }
-            | TargetChange::Maintained { .. }
-            | TargetChange::Verified { .. }
-            | TargetChange::Retrieved { .. }
-            | TargetChange::Served { .. }
-            | TargetChange::Used(_) => ("update target", name),
-        }
-    }
-}
-
 impl State {
     pub(crate) fn change_offsite(&mut self, change: OffsiteChange, now: u64) -> Outcome {
         let OffsiteChange { target: id, change } = change;

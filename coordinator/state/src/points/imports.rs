@@ -68,19 +68,6 @@ impl ImportChange {
     pub(crate) fn carries_alarm(&self) -> bool {
         matches!(self, Self::Commit { verdict, .. } if verdict.may_be_encrypted)
     }
-
-    /// Action and object for the audit log.
-    pub fn describe(&self) -> (&'static str, String) {
-        match self {
-            Self::Begin { source, .. } => ("begin import", source.to_string()),
-            Self::Commit { point, .. } => {
-                ("import recovery point", format!("{} of {}", point.id, point.vm_name))
-            }
-            Self::Suspect { point, .. } => ("import marks and holds", point.to_string()),
-            Self::ReplaceFabric { fabric } => ("record former fabric", fabric.to_string()),
-            Self::Fence => ("supersede imports", String::new()),
-        }
-    }
 }
 
 /// The job id under which an import writes. It equals the point id, so that a recovery recognizes the

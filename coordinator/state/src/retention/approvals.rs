@@ -20,19 +20,25 @@ pub struct ApprovalRequest {
     pub at_ms: u64,
 }
 
+impl ApprovalRequest {
+    pub fn expires_ms(&self) -> u64 {
+        self.at_ms.saturating_add(APPROVAL_TIMEOUT_MS)
+    }
+}
+
 impl Approvals {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The request that still waits for a second operator.
-    pub fn waiting(&self, what: &str, now: u64) -> Option<&ApprovalRequest> {
-        self.0.get(what).filter(|asked| asked.at_ms.saturating_add(APPROVAL_TIMEOUT_MS) > now)
+    /// The requests that still wait for a second operator.
+    pub fn waiting(&self, now: u64) -> impl Iterator<Item = (&String, &ApprovalRequest)> {
+        self.0.iter().filter(move |(_, asked)| asked.expires_ms() > now)
     }
 
     /// Records a request. One that waits already stays as it is.
     pub(crate) fn ask(&mut self, what: String, by: String, now: u64) {
-        self.0.retain(|_, asked| asked.at_ms.saturating_add(APPROVAL_TIMEOUT_MS) > now);
+        self.0.retain(|_, asked| asked.expires_ms() > now);
         self.0.entry(what).or_insert(ApprovalRequest { by, at_ms: now });
         while self.0.len() > MAX_PENDING {
             let oldest = self.0.iter().min_by_key(|(_, asked)| asked.at_ms);
@@ -57,7 +63,10 @@ mod tests {
         approvals.ask("delete a".into(), "anna".into(), 1_000);
         approvals.ask("delete a".into(), "ben".into(), 2_000);
         let waiting = |approvals: &Approvals, now| {
-            approvals.waiting("delete a", now).map(|asked| asked.by.clone())
+            approvals
+                .waiting(now)
+                .find(|(what, _)| *what == "delete a")
+                .map(|(_, it)| it.by.clone())
         };
         assert_eq!(waiting(&approvals, 3_000).as_deref(), Some("anna"));
         assert_eq!(waiting(&approvals, 1_000 + APPROVAL_TIMEOUT_MS), None);
@@ -70,6 +79,6 @@ mod tests {
             "it is bounded"
         );
         approvals.settle("delete 1");
-        assert!(approvals.waiting("delete 1", 4_000).is_none());
+        assert!(approvals.waiting(4_000).all(|(what, _)| what != "delete 1"));
     }
 }

@@ -119,56 +119,6 @@ impl RetentionChange {
         let guid = VmGuid::from_bytes([0; 16]);
         Self::RemoveLost { point, vm: VmKey { realm: String::new(), guid, role: VmRole::Primary } }
     }
-
-    /// Action and object for the audit log.
-    pub fn describe(&self, state: &State) -> (String, String) {
-        let named = |id: &GroupId| state.groups.get(id).map(|g| g.name.clone()).unwrap_or_default();
-        let deleted: Vec<PointId>;
-        let (action, points) = match self {
-            Self::Delete { points, .. } => {
-                deleted = points.iter().map(|(point, _)| *point).collect();
-                ("delete recovery point", &deleted)
-            }
-            Self::Undelete { points, .. } => ("undelete recovery point", points),
-            Self::Hold { points, .. } => ("hold recovery point", points),
-            Self::Release { points } => ("release recovery point", points),
-            Self::MarkMisdated { points } => ("mark recovery point as misdated", points),
-            Self::Supersede { .. } => return ("merge WAL files".to_owned(), String::new()),
-            Self::IntactFiles { .. } => return ("check WAL files".to_owned(), String::new()),
-            Self::SaveTimers(_) => return ("save timers".to_owned(), String::new()),
-            Self::Lock { points, .. } => ("lock recovery point", points),
-            Self::Remove { points } | Self::Removed { points } => ("remove recovery point", points),
-            Self::Read { point, .. } => {
-                deleted = vec![*point];
-                ("open recovery point", &deleted)
-            }
-            Self::RemoveLost { point, .. } => {
-                deleted = vec![*point];
-                ("remove lost recovery point", &deleted)
-            }
-            Self::AdoptLocks { locks } => {
-                deleted = locks.iter().map(|lock| lock.point).collect();
-                ("recover lock", &deleted)
-            }
-            Self::EndLocks { locks } => {
-                deleted = locks.iter().map(|(point, _)| *point).collect();
-                ("end lock", &deleted)
-            }
-            Self::SetRule { group, .. } => return ("change retention".to_owned(), named(group)),
-            Self::AcceptPolicy { group, .. } => {
-                return ("accept retention".to_owned(), named(group));
-            }
-            Self::Ask { what, .. } => return ("ask a second operator".to_owned(), what.clone()),
-            Self::Settle { what } => return ("approve".to_owned(), what.clone()),
-        };
-        let name = |id: &PointId| {
-            let deleted = || state.retention.deleted.get(id).map(|deleted| &deleted.point);
-            let point = state.points.get(id).or_else(deleted);
-            point.map_or_else(|| id.to_string(), |point| format!("{id} of {}", point.vm_name))
-        };
-        let names: Vec<String> = points.iter().take(20).map(name).collect();
-        (action.to_owned(), names.join(", "))
-    }
 }
 
 impl State {

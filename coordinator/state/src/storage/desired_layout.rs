@@ -134,27 +134,6 @@ pub enum LayoutRefusal {
     NotEmpty(String),
 }
 
-impl LayoutChange {
-    /// Action and object for the audit log.
-    pub fn describe(&self) -> (String, String) {
-        let (action, object) = match self {
-            Self::Apply { copies: None } => ("apply layout", String::new()),
-            Self::Apply { copies: Some((copies, durable)) } => {
-                ("apply layout", format!("{copies} copies, {durable} durable"))
-            }
-            Self::Drain { node, leaving: true } => ("drain storage node", node.clone()),
-            Self::Drain { node, leaving: false } => ("keep storage node", node.clone()),
-            Self::Replace { node, by } => ("replace storage node", format!("{node} by {by}")),
-            Self::Remove { node, .. } => ("remove storage node", node.clone()),
-            Self::SetCapacity { node, .. } => ("set capacity", node.clone()),
-            Self::SetZone { node, zone } => ("set zone", format!("{node} to {zone}")),
-            Self::Away { node, .. } => ("storage node away", node.clone()),
-            Self::Set(_) | Self::Overtake { .. } => ("change layout", String::new()),
-        };
-        (action.to_owned(), object)
-    }
-}
-
 fn names(nodes: &[String]) -> String {
     if nodes.is_empty() { String::new() } else { format!(" ({})", nodes.join(", ")) }
 }

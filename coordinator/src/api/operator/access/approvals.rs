@@ -2,58 +2,89 @@
 //!
 //! The second operator runs the same command as the first one.
 
+use outrider_control::approvals;
 use outrider_proto::error_code;
 use outrider_proto::status::status;
-use outrider_state::retention::approvals::{APPROVAL_TIMEOUT_MS, ApprovalRequest};
-use outrider_state::retention::{RetentionChange, moment};
+use outrider_state::offsite::TargetChange;
+use outrider_state::retention::RetentionChange;
+use outrider_state::retention::approvals::ApprovalRequest;
 use outrider_state::{Change, Command, Outcome, State};
 use tonic::Status;
 
-use crate::access::actor;
+use crate::access::{actor, values, wording};
 use crate::api::operator::OperatorService;
 use crate::api::refused;
 
 impl OperatorService {
-    /// Allows the caller to do `what`, if another operator has asked for the same.
+    /// Makes a change, if another operator has asked for the same. `identity` differs for any two
+    /// requests that differ, and is never shown.
     ///
     /// # Errors
     /// A second operator has to ask for it. The request is recorded.
-    pub(crate) async fn approved(&self, what: &str) -> Result<(), Status> {
-        let settings = &self.leader.settings().retention;
-        if !settings.needs_approval() {
-            return Ok(());
+    pub(crate) async fn propose_approved(
+        &self,
+        change: Change,
+        identity: &str,
+    ) -> Result<(), Status> {
+        if self.leader.settings().retention.needs_approval() {
+            Box::pin(self.check_approval(&change, identity)).await?;
         }
-        let may_approve = !settings.local_approver || self.read(actor::is_local);
-        let by = &self.read(|state| accountable(state, &self.caller.name))?;
-        let now = self.now();
-        let asked = self.read(|state| state.retention.approvals.waiting(what, now).cloned());
-        let first = match asked {
-            Some(first) if first.by != *by && may_approve => {
+
+        self.propose(change).await?;
+        self.settled(identity).await
+    }
+
+    async fn check_approval(&self, change: &Change, identity: &str) -> Result<(), Status> {
+        let needs_local_approver = self.leader.settings().retention.local_approver;
+        let may_approve = !needs_local_approver || self.read(actor::is_local);
+        let by = self.read(|state| accountable(state, &self.caller.name))?;
+
+        let (key, first) = match self.read(|state| approvals::find(state, identity, self.now())) {
+            Some((key, first)) if first.by == by => (key, first),
+            Some((key, first)) if may_approve => {
+                let what = approvals::description(&key);
                 tracing::info!(operator = by, first = first.by, what, "a second operator agrees");
                 return Ok(());
             }
-            Some(first) if first.by == *by => first,
-            _ => {
-                // The request becomes this caller's, so a local user who asked first can approve.
-                self.settled(what).await?;
-                let (what, by) = (what.to_owned(), by.to_owned());
-                self.keep(RetentionChange::Ask { what, by: by.clone() }).await?;
-                ApprovalRequest { by, at_ms: now }
+            // The request becomes this caller's, so a local user who asked first can approve.
+            earlier => {
+                let key = approvals::key(&self.describe_request(change), identity);
+                self.ask(&key, &by, earlier.map(|(key, _)| key)).await?;
+                (key, ApprovalRequest { by, at_ms: self.now() })
             }
         };
-        let until = moment(first.at_ms.saturating_add(APPROVAL_TIMEOUT_MS));
-        let second = match settings.local_approver {
-            true => "another person, as a local user or with a certificate,",
-            false => "a second operator",
+
+        let what = approvals::description(&key);
+        let condition = approvals::condition(&first, needs_local_approver);
+        let message = format!("{} has asked for this ({what}); {condition}", first.by);
+        Err(status(&error_code::SECOND_OPERATOR, message))
+    }
+
+    /// Records a request, in the place of an earlier one.
+    async fn ask(&self, key: &str, by: &str, earlier_key: Option<String>) -> Result<(), Status> {
+        let ask = RetentionChange::Ask { what: key.to_owned(), by: by.to_owned() };
+        let Some(what) = earlier_key else { return self.keep(ask).await };
+
+        // As one change, the two have one entry, which does not claim an approval.
+        let both =
+            [RetentionChange::Settle { what }, ask].map(|it| Change::Retention(Box::new(it)));
+        self.propose(Change::Many(both.into())).await.map(drop)
+    }
+
+    /// A request reads like the audit entry that it would make.
+    fn describe_request(&self, change: &Change) -> String {
+        let state = self.read(State::clone);
+        let (action, object) = wording::describe(&state, change);
+
+        let command = Command { at_ms: self.now(), change: change.clone() };
+        let settings = match edits_settings(change) {
+            true => values::changed_by(command, &state, &self.leader.kek()),
+            false => Vec::new(),
         };
-        Err(status(
-            &error_code::SECOND_OPERATOR,
-            format!(
-                "{} has asked for this; it is done when {second} runs the same command before \
-                 {until}",
-                first.by
-            ),
-        ))
+        match wording::names::list(settings.into_iter()).as_str() {
+            "" => format!("{action}: {object}"),
+            settings => format!("{action}: {object}, {settings}"),
+        }
     }
 
     /// The state as it would be after a change. Refuses what the state would refuse, before a second
@@ -67,18 +98,28 @@ impl OperatorService {
         }
     }
 
-    /// Ends the request after `what` was done.
-    pub(crate) async fn settled(&self, what: &str) -> Result<(), Status> {
-        let now = self.now();
-        if self.read(|state| state.retention.approvals.waiting(what, now).is_none()) {
-            return Ok(());
+    /// Ends a request that was carried out.
+    pub(crate) async fn settled(&self, identity: &str) -> Result<(), Status> {
+        match self.read(|state| approvals::find(state, identity, self.now())) {
+            Some((what, _)) => self.keep(RetentionChange::Settle { what }).await,
+            None => Ok(()),
         }
-        self.keep(RetentionChange::Settle { what: what.to_owned() }).await
+    }
+}
+
+/// A removal changes all settings of its object, which says nothing new.
+fn edits_settings(change: &Change) -> bool {
+    match change {
+        Change::Retention(change) => matches!(**change, RetentionChange::SetRule { .. }),
+        Change::Offsite(offsite) => {
+            matches!(offsite.change, TargetChange::Set { .. } | TargetChange::SetPolicy { .. })
+        }
+        _ => false,
     }
 }
 
 /// The person behind a caller, so that one person cannot both ask and agree. An operator has the same
-/// name on gRPC and on HTTP, and an API token stands for whoever created it.
+/// name with a certificate as in the console, and an API token stands for whoever created it.
 fn accountable(state: &State, caller: &str) -> Result<String, Status> {
     let person = match caller.strip_prefix("token/") {
         Some(name) => {

@@ -11,6 +11,7 @@ use outrider_proto::ids::PointId;
 use outrider_proto::root::Root;
 use outrider_proto::rpc;
 use outrider_proto::status::status;
+use outrider_state::Change;
 use outrider_state::retention::RetentionChange;
 use tonic::Status;
 
@@ -101,10 +102,8 @@ impl OperatorService {
         change: RetentionChange,
         kind: &str,
     ) -> Result<(), Status> {
-        let what = format!("delete {point}");
-        self.approved(&what).await?;
-        self.keep(change).await?;
-        self.settled(&what).await?;
+        let change = Change::Retention(Box::new(change));
+        self.propose_approved(change, &format!("delete {point}")).await?;
         tracing::warn!(operator = self.caller.name, point_id = %point, "the {kind} was given up");
         Ok(())
     }

@@ -52,9 +52,7 @@ impl OperatorService {
         // The points may expire at once, so this counts as a deletion.
         let held = Vec::from_iter(released.iter().map(ToString::to_string)).join(" ");
         let what = format!("clear the unusual change after {held}");
-        self.approved(&what).await?;
-        self.propose(change).await?;
-        self.settled(&what).await?;
+        self.propose_approved(change, &identity(&what, expected)).await?;
         let by = &self.caller.name;
         tracing::info!(operator = by, point_id = %held, expected, "an unusual change was cleared");
 
@@ -93,9 +91,7 @@ impl OperatorService {
 
         // Points may expire at once, so this counts as a deletion.
         let what = format!("accept {point} without its check for unusual change");
-        self.approved(&what).await?;
-        self.propose(change).await?;
-        self.settled(&what).await?;
+        self.propose_approved(change, &identity(&what, expected)).await?;
         if self.read(|now| {
             now.unusual_change_of(&vm).is_some() || now.changes.pending.contains_key(&vm)
         }) {
@@ -108,4 +104,9 @@ impl OperatorService {
         let shown = self.shown_durably(&earlier, effect).await;
         Ok(api::RetainedPoints { accepted_point_id, marked_point_ids, ..shown })
     }
+}
+
+/// With `expected`, no point is marked, so that is another request.
+fn identity(what: &str, expected: bool) -> String {
+    format!("{what}{}", if expected { " --expected" } else { "" })
 }

@@ -142,12 +142,10 @@ impl OperatorService {
 
         tracing::info!(operator = self.caller.name, ?change, "the layout is to change");
         let approval = self.read(|state| approval(&state.storage, &change));
-        if let Some(what) = &approval {
-            self.approved(what).await?;
-        }
-        self.propose(Change::Layout(Box::new(change))).await?;
-        if let Some(what) = &approval {
-            self.settled(what).await?;
+        let change = Change::Layout(Box::new(change));
+        match approval {
+            Some(identity) => self.propose_approved(change, &identity).await?,
+            None => drop(self.propose(change).await?),
         }
         self.leader.signals.dispatch.notify_one();
         let until = tokio::time::Instant::now() + PLANNING_TIMEOUT;

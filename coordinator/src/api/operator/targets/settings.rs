@@ -230,7 +230,7 @@ pub(super) fn affects_access(old: &TargetSettings, new: &TargetSettings) -> bool
     unaffected != *new
 }
 
-/// Describes a change that makes the copies on a target less safe, for a second operator.
+/// The identity of the request for approval, if a change makes the copies on a target less safe.
 pub(super) fn weakening(
     id: TargetId,
     old: &Target,
