@@ -78,11 +78,15 @@ impl Cli {
             Command::Members(command) => command.run(env!("OUTRIDER_VERSION"), json).await,
             Command::SupportBundle(args) => args.run(env!("OUTRIDER_VERSION"), json).await,
             #[cfg(feature = "demo")]
-            Command::Demo(options) => outrider_demo::run(*options, json).await,
+            Command::Demo(options) => outrider_demo::run(*options, json)
+                .await
+                .map_err(outrider_terminal::CommandError::spanning_lines),
             Command::Completions(options) => shell::completions(&options),
             Command::Manual(options) => shell::manual(&options),
             #[cfg(feature = "bench")]
-            Command::Bench(command) => outrider_bench::run(command, json).await,
+            Command::Bench(command) => outrider_bench::run(command, json)
+                .await
+                .map_err(outrider_terminal::CommandError::spanning_lines),
         }
     }
 }

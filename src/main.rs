@@ -6,6 +6,8 @@
 //! | [`cli`] | the command line, noun then verb |
 //! | [`report`] | codes and remedies for the errors of libraries |
 
+#![deny(clippy::print_stdout, clippy::print_stderr, reason = "names could forge lines")]
+
 mod cli;
 mod report;
 

@@ -4,6 +4,7 @@ pub(crate) mod bad_input;
 pub(crate) mod conventions;
 pub(crate) mod demo;
 pub(crate) mod disk;
+mod forged_lines;
 mod messages;
 mod support_bundle;
 mod windows_habits;

@@ -10,6 +10,21 @@ pub fn vm_key(vm: Option<&rpc::VmKey>) -> String {
         .unwrap_or_default()
 }
 
+/// Checks a name that an operator gives to a `kind` of object.
+///
+/// # Errors
+/// The message for the operator.
+pub fn check_name(kind: &str, name: &str) -> Result<(), String> {
+    if !name.trim().is_empty() && name.chars().count() <= 100 && !name.contains(char::is_control) {
+        return Ok(());
+    }
+
+    Err(format!(
+        "{kind} name {name:?} is empty, longer than 100 characters, or holds control characters; \
+         choose another one"
+    ))
+}
+
 /// Who made an audit entry. The stored name cannot change, because the entries' hashes cover it.
 #[must_use]
 pub fn audit_actor(by: String) -> String {

@@ -7,6 +7,7 @@
 //! code: OUT-C-0005
 //! ```
 
+use std::borrow::Cow;
 use std::error::Error;
 use std::fmt;
 use std::process::ExitCode;
@@ -19,6 +20,8 @@ use prost::Message as _;
 use serde::Serialize;
 use serde_json::Value;
 use tonic::Status;
+
+use crate::text::{error_block, plain};
 
 /// The exit code. Code 2 (wrong usage) comes from clap and from [`CommandError::usage`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +87,7 @@ pub struct CommandError {
     code: Option<String>,
     /// The actions that a coordinator proposes, as its API has them.
     remedies: Box<[Value]>,
+    spans_lines: bool,
     exit: Exit,
 }
 
@@ -96,6 +100,7 @@ impl CommandError {
             hint: None,
             code: None,
             remedies: Box::default(),
+            spans_lines: false,
             exit: Exit::Failed,
         }
     }
@@ -169,8 +174,14 @@ impl CommandError {
         if json {
             crate::output::result(false, &FailedCommand { error: self.report() });
         }
-        eprintln!("{self}");
+        error_block(self);
         ExitCode::from(self.exit as u8)
+    }
+
+    /// Keeps the line breaks of the messages, which must have no names from hosts or other users.
+    #[must_use]
+    pub fn spanning_lines(self) -> Self {
+        Self { spans_lines: true, ..self }
     }
 
     /// Sets the exit code.
@@ -315,15 +326,17 @@ impl fmt::Display for CommandError {
         {
             (*last, hint) = (fact, Some(advice));
         }
-        write!(f, "error: {}", lines[0])?;
+
+        let shown = |text| if self.spans_lines { Cow::from(text) } else { plain(text) };
+        write!(f, "error: {}", shown(lines[0]))?;
         for cause in &lines[1..] {
-            write!(f, "\nbecause: {cause}")?;
+            write!(f, "\nbecause: {}", shown(cause))?;
         }
         if let Some(hint) = hint {
-            write!(f, "\nhint: {hint}")?;
+            write!(f, "\nhint: {}", shown(hint))?;
         }
         if let Some(code) = &self.code {
-            write!(f, "\ncode: {code}")?;
+            write!(f, "\ncode: {}", plain(code))?;
         }
         Ok(())
     }
@@ -377,6 +390,14 @@ mod tests {
                 format!("error: no\nhint: {advice}\ncode: {}", code.code)
             );
         }
+    }
+
+    #[test]
+    fn no_part_of_an_error_forges_a_line() {
+        let failure = CommandError::new("a\nb").because("c\nd").hint("e\nf");
+
+        assert_eq!(failure.to_string(), "error: a\\nb\nbecause: c\\nd\nhint: e\\nf");
+        assert_eq!(failure.spanning_lines().to_string(), "error: a\nb\nbecause: c\nd\nhint: e\nf");
     }
 
     #[test]

@@ -1,11 +1,13 @@
 //! What all commands share: tables and JSON on standard output, error reports on standard error, and
 //! exit codes.
 //!
-//! Import this crate with `#[macro_use]`, so that its [`println!`] replaces the standard one.
+//! Import this crate with `#[macro_use]`, so that its [`println!`] and [`eprintln!`] replace the
+//! standard ones.
 
 mod error;
 pub mod output;
 mod table;
+mod text;
 
 use std::process::ExitCode;
 use std::time::Duration;

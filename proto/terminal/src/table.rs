@@ -2,20 +2,43 @@
 
 use std::io::IsTerminal;
 
-use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, Width, presets};
+use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Width, presets};
 
-use crate::output::plain;
+use crate::text::{block, plain};
 
 /// Columns up to this width are never wrapped; wider ones are wrapped down to it.
 const MAX_UNWRAPPED_WIDTH: u16 = 24;
 const GAP: u16 = 2;
 const MAX_SUMMARY_CHARS: usize = 60;
 
+/// It cannot be an argument of `println!`, which would escape its line breaks.
+#[derive(Debug)]
+#[must_use]
+pub struct Table(comfy_table::Table);
+
+impl Table {
+    /// Prints it to standard output.
+    pub fn print(&self) {
+        block(&self.0);
+    }
+
+    /// Prints it without spaces at the ends of its lines.
+    pub fn print_trimmed(&self) {
+        block(self.0.trim_fmt());
+    }
+
+    /// Prints it without its header, to continue an earlier table.
+    pub fn print_rows(&self) {
+        let text = self.0.to_string();
+        block(text.split_once('\n').map_or(text.as_str(), |(_, rows)| rows));
+    }
+}
+
 /// A table without borders: readable on a terminal, and easy to `cut` in a pipe. The most important
 /// columns come first, because a narrow terminal leaves out the last ones.
 pub fn table<const N: usize>(headers: [&str; N], rows: Vec<[String; N]>) -> Table {
     let is_terminal = std::io::stdout().is_terminal();
-    let mut table = Table::new();
+    let mut table = comfy_table::Table::new();
     table.load_style(presets::NOTHING);
     table.set_header(headers.map(str::to_uppercase));
     for row in rows {
@@ -30,12 +53,12 @@ pub fn table<const N: usize>(headers: [&str; N], rows: Vec<[String; N]>) -> Tabl
             eprintln!("not shown in this narrow terminal: {}", hidden.join(", "));
         }
     }
-    table
+    Table(table)
 }
 
 /// Wraps long texts. If that is not enough, hides empty columns and then the last ones. Returns the
 /// hidden columns that have content.
-fn fit(table: &mut Table, width: u16) -> Vec<usize> {
+fn fit(table: &mut comfy_table::Table, width: u16) -> Vec<usize> {
     let content = table.column_max_content_widths();
     let needed = |at: usize| content[at].min(MAX_UNWRAPPED_WIDTH) + GAP;
     let is_empty = |at: usize| table.column_cells_iter(at).flatten().all(|c| c.content() == "-");
@@ -67,7 +90,7 @@ fn cell_text(cell: &str, short: bool) -> String {
 /// Right-aligns the given columns, for numbers.
 pub fn right(mut table: Table, columns: &[usize]) -> Table {
     for &index in columns {
-        if let Some(column) = table.column_mut(index) {
+        if let Some(column) = table.0.column_mut(index) {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
@@ -82,13 +105,13 @@ pub fn summary(text: &str) -> String {
     }
 }
 
-/// The fields of one object, one a line. Empty ones are left out.
-pub fn fields<'a>(fields: impl IntoIterator<Item = (&'a str, String)>) -> String {
+/// Prints the fields of one object, one a line. Empty ones are left out.
+pub fn fields<'a>(fields: impl IntoIterator<Item = (&'a str, String)>) {
     let fields: Vec<_> =
         fields.into_iter().filter(|(_, value)| !matches!(value.as_str(), "" | "-")).collect();
     let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     let lines = fields.iter().map(|(name, value)| format!("{name:<width$}  {}", plain(value)));
-    lines.collect::<Vec<_>>().join("\n")
+    block(lines.collect::<Vec<_>>().join("\n"));
 }
 
 #[cfg(test)]
@@ -106,7 +129,7 @@ mod tests {
         let time = "2026-12-24 18:00:00 CET";
         let fitted = |width| {
             let row = ["web", "-", time, &"no space is left ".repeat(9), "hv1"].map(str::to_owned);
-            let mut table = Table::new();
+            let mut table = comfy_table::Table::new();
             table.load_style(presets::NOTHING);
             table.set_header(["vm", "group", "taken", "why", "host"]).add_row(row);
             let hidden = fit(&mut table, width);

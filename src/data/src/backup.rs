@@ -4,7 +4,7 @@ pub(super) mod stream;
 
 use clap::{Args, Subcommand, ValueEnum};
 use outrider_api as api;
-use outrider_terminal::{CommandError, CommandResult, output};
+use outrider_terminal::{CommandError, CommandResult};
 
 use super::connect::Connection;
 use super::job;
@@ -91,7 +91,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
     };
     let began = operator.call(api::job_calls::back_up(), &request).await?;
     for skipped in &began.skipped {
-        eprintln!("{} is skipped: {}", output::plain(&skipped.name), skipped.reason);
+        eprintln!("{} is skipped: {}", skipped.name, skipped.reason);
     }
     job::report(&operator, began, wait, json).await
 }

@@ -161,9 +161,9 @@ async fn discard(operator: &Operator, vm: &str, json: bool) -> CommandResult {
     } else {
         for job in &seen {
             let course = if job.has_ended() { "ended" } else { "continues" };
-            println!("{}: the job {course} ({})", output::plain(target_name), job.state);
+            println!("{target_name}: the job {course} ({})", job.state);
             for warning in &job.warnings {
-                println!("  {}", output::plain(warning));
+                println!("  {warning}");
             }
         }
     }
@@ -250,7 +250,7 @@ fn show(jobs: &[api::Job]) {
         ]
     });
     let headers = ["vm", "host", "since", "copied", "state", "job", "reason"];
-    println!("{}", output::table(headers, rows.collect()));
+    output::table(headers, rows.collect()).print();
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The commands that read or write the data of recovery points.
 
 #![allow(missing_docs, reason = "clap would print the comments of arguments as help")]
+#![deny(clippy::print_stdout, clippy::print_stderr, reason = "names could forge lines")]
 
 #[macro_use]
 extern crate outrider_terminal;

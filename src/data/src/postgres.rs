@@ -137,13 +137,13 @@ fn print(database: &Database, status: &DatabaseStatus, ok: bool, json: bool) {
         ]
     });
     if !status.windows.is_empty() {
-        println!("{}", output::table(["place", "recoverable from", "until"], rows.collect()));
+        output::table(["place", "recoverable from", "until"], rows.collect()).print();
     }
     for branch in &status.branches {
         println!("with --timeline: {}", describe(branch));
     }
     for problem in &status.problems {
-        println!("problem: {}", output::plain(problem));
+        println!("problem: {problem}");
     }
 }
 

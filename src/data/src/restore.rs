@@ -223,7 +223,7 @@ pub(super) async fn start_at_once(mut args: Args, json: bool) -> CommandResult {
         output::result(true, &api::JobList::new(vec![job.clone()]));
         return Ok(ExitCode::SUCCESS);
     }
-    println!("{} runs on {}", output::plain(&job.target_name), job.host);
+    println!("{} runs on {}", job.target_name, job.host);
     if !job.has_ended() {
         eprintln!(
             "its disks are being copied, and it needs the recovery point until then: `outrider instant finish {}` waits for that. On Hyper-V, it then asks for one shutdown of the VM",

@@ -184,7 +184,7 @@ fn show(applied: &AppliedSettings) {
             ("warning: ", &object.warnings),
             ("error: ", object.error.as_slice()),
         ] {
-            lines.iter().for_each(|line| println!("  {label}{}", output::plain(line)));
+            lines.iter().for_each(|line| println!("  {label}{line}"));
         }
     }
 

@@ -72,7 +72,7 @@ pub(crate) async fn read_all(
         }
         let now = reply.nodes.iter().map(progress).collect::<Vec<_>>().join("  ");
         if shows && now != reported {
-            eprint!("\r\x1b[K{now}");
+            output::status_line(&now);
             reported = now;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -107,7 +107,7 @@ fn show(reply: &api::StorageVerification, all_read: bool) {
         ]
     });
     let headers = ["storage", "state", "records", "read", "damaged", "lost"];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[2, 3, 4, 5]));
+    output::right(output::table(headers, rows.collect()), &[2, 3, 4, 5]).print();
     for point in &reply.damaged_points {
         let of_vm = match point.vm_name.as_str() {
             "" => String::new(),

@@ -102,7 +102,7 @@ fn list(alarms: Vec<api::Alarm>) {
         let by = output::or_dash(&alarm.acknowledged.unwrap_or_default().by);
         [alarm.code, alarm.object, by, alarm.what]
     });
-    println!("{}", output::table(["code", "object", "acknowledged by", "what"], rows.collect()));
+    output::table(["code", "object", "acknowledged by", "what"], rows.collect()).print();
 }
 
 fn show(alarms: Vec<api::Alarm>) {
@@ -119,6 +119,7 @@ fn show(alarms: Vec<api::Alarm>) {
                 ("note", note),
             ]);
         }
-        println!("{}\n", output::fields(fields));
+        output::fields(fields);
+        println!();
     }
 }

@@ -68,11 +68,11 @@ pub(super) async fn audit(args: AuditArgs, json: bool) -> CommandResult {
         // A narrow terminal drops the last columns.
         let action = if refused.is_empty() { action } else { format!("REFUSED: {action}") };
         rows.push([number.to_string(), output::time(unix_ms), by, action, object, from]);
-        let details = values.lines().chain(refused.lines());
+        let details = values.lines().chain((!refused.is_empty()).then_some(refused.as_str()));
         rows.extend(details.map(|line| ["", "", "", "", line, ""].map(str::to_owned)));
     }
     let headers = ["number", "time", "who", "did", "what", "from"];
-    println!("{}", output::right(output::table(headers, rows), &[0]));
+    output::right(output::table(headers, rows), &[0]).print();
     if let Some(number) = oldest_number.filter(|_| log.has_more) {
         eprintln!("older entries follow; list them with --before-entry {number}");
     }

@@ -73,7 +73,7 @@ pub(super) async fn statistics(args: StatisticsArgs, json: bool) -> CommandResul
     let mut rows: Vec<_> = periods.iter().map(|one| row(&one.period, &one.totals)).collect();
     rows.push(row("ever", &statistics.ever));
     let headers = ["period (UTC)", "completed", "failed", "read", "sent"];
-    println!("{}", output::right(output::table(headers, rows), &[1, 2, 3, 4]));
+    output::right(output::table(headers, rows), &[1, 2, 3, 4]).print();
     Ok(ExitCode::SUCCESS)
 }
 
@@ -114,6 +114,6 @@ pub(super) async fn moves(connection: &Connection, json: bool) -> CommandResult 
         .into_iter()
         .map(|one| [output::time(one.unix_ms), one.name, one.from, one.to])
         .collect();
-    println!("{}", output::table(["time", "vm", "from", "to"], rows));
+    output::table(["time", "vm", "from", "to"], rows).print();
     Ok(ExitCode::SUCCESS)
 }

@@ -156,7 +156,7 @@ async fn list(only_guests: bool, connection: &Connection, json: bool) -> Command
         return Ok(ExitCode::SUCCESS);
     }
     let rows = hosts.into_iter().map(row);
-    println!("{}", output::right(output::table(HEADERS, rows.collect()), &[4, 5]));
+    output::right(output::table(HEADERS, rows.collect()), &[4, 5]).print();
     Ok(ExitCode::SUCCESS)
 }
 
@@ -172,7 +172,7 @@ async fn show_host(name: &str, connection: &Connection, json: bool) -> CommandRe
     let names: Vec<String> = vms.into_iter().map(|vm| vm.name).collect();
     let vm = (!host.vm.is_empty()).then(|| ("runs in", host.vm.clone()));
     let fields = HEADERS.into_iter().zip(row(host)).chain([("runs", names.join(", "))]).chain(vm);
-    println!("{}", output::fields(fields));
+    output::fields(fields);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -248,7 +248,7 @@ fn show(reply: &api::OrphanList) {
             [o.host.clone(), o.vm_name.clone(), o.what.clone(), name, o.owner.clone(), age]
         });
         let headers = ["host", "vm", "what", "name", "owner", "made"];
-        println!("{}", output::table(headers, rows.collect()));
+        output::table(headers, rows.collect()).print();
     }
     for o in &reply.orphans {
         println!("\n{} {:?} of VM {} on {}", o.what, o.id, o.vm_name, o.host);
@@ -263,7 +263,10 @@ fn show(reply: &api::OrphanList) {
                 println!("  file  {file}");
             }
         } else if !o.chain.is_empty() {
-            println!("  chain {}", o.chain.join("\n     <- "));
+            println!("  chain {}", o.chain[0]);
+            for parent in &o.chain[1..] {
+                println!("     <- {parent}");
+            }
         }
         println!("  next  {}", o.next);
     }

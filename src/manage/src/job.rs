@@ -197,7 +197,7 @@ fn show(jobs: &[api::Job]) {
         "job", "kind", "vm", "state", "host", "tries", "read", "sent", "results", "created",
         "reason",
     ];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[5, 6, 7]));
+    output::right(output::table(headers, rows.collect()), &[5, 6, 7]).print();
 }
 
 /// The VM, and the name or the target that it goes to or comes from.

@@ -66,6 +66,6 @@ pub fn print<'a>(
 ) {
     match json {
         true => output::result(true, &BTreeMap::from([(key, object)])),
-        false => println!("{}", output::fields(fields)),
+        false => output::fields(fields),
     }
 }

@@ -164,7 +164,8 @@ fn show(s: &api::FabricStatus, alarms: &[api::Alarm]) {
         [m.id.to_string(), m.address.clone(), m.role.clone(), release, m.behind.to_string(), free]
     });
     let headers = ["coordinator", "address", "role", "release", "behind", "free"];
-    println!("{}\n", output::right(output::table(headers, members.collect()), &[4, 5]));
+    output::right(output::table(headers, members.collect()), &[4, 5]).print();
+    println!();
     let storage = s.storage.iter().map(|n| {
         [
             n.name.clone(),
@@ -180,7 +181,7 @@ fn show(s: &api::FabricStatus, alarms: &[api::Alarm]) {
     });
     let headers =
         ["storage", "zone", "state", "chunks", "stored", "free", "behind", "damaged", "scrubbed"];
-    println!("{}", output::right(output::table(headers, storage.collect()), &[3, 4, 5, 6, 7]));
+    output::right(output::table(headers, storage.collect()), &[3, 4, 5, 6, 7]).print();
     unprotected(s, alarms);
     for alarm in alarms {
         println!("\nalarm: {}", sentence(alarm));
@@ -203,7 +204,7 @@ fn zone_loss(loss: &api::ZoneLoss) {
         "stop" => "backups stop",
         _ => "backups may stop",
     };
-    println!("zone        without {}, {quorum}, {data}, and {backups}", output::plain(&loss.zone));
+    println!("zone        without {}, {quorum}, {data}, and {backups}", loss.zone);
     for remedy in &loss.remedies {
         println!("              {remedy}");
     }
@@ -253,7 +254,8 @@ fn unprotected(s: &api::FabricStatus, alarms: &[api::Alarm]) {
         };
         [vm.name.clone(), text::condition(&vm.condition).to_owned(), why]
     });
-    println!("\n{}", output::table(["not protected", "condition", "why"], rows.collect()));
+    println!();
+    output::table(["not protected", "condition", "why"], rows.collect()).print();
     if s.vms_unprotected.len() > SHOWN {
         println!("... and more: `outrider vm list` has all");
     }

@@ -201,7 +201,7 @@ async fn change(name: String, url: String, options: TargetOptions, json: bool) -
     let target = reply.target.unwrap_or_default();
     let disks = (target.kind == "disks").then(|| ("disks", text::disks(&target, |_| true)));
     let probe = reply.probe.iter().flat_map(text::probe);
-    println!("{}", output::fields(text::settings(&target).into_iter().chain(disks).chain(probe)));
+    output::fields(text::settings(&target).into_iter().chain(disks).chain(probe));
     if dry_run {
         eprintln!("nothing was changed");
     } else if is_new {
@@ -254,7 +254,7 @@ async fn list(connection: &Connection, json: bool) -> CommandResult {
         eprintln!("there is no off-site target; add one with `outrider target add`");
     } else {
         let table = output::table(text::HEADERS, reply.targets.iter().map(text::row).collect());
-        println!("{}", output::right(table, &[3, 4, 5]));
+        output::right(table, &[3, 4, 5]).print();
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -74,7 +74,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 return Ok(ExitCode::SUCCESS);
             }
             let rows = list.tokens.iter().map(row);
-            println!("{}", output::table(HEADERS, rows.collect()));
+            output::table(HEADERS, rows.collect()).print();
         }
         Command::Show { name, connection } => {
             let list = connection.open()?.call(api::user_calls::list_tokens(), &()).await?;

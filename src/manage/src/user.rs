@@ -263,7 +263,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 return Ok(ExitCode::SUCCESS);
             }
             let rows = users.into_iter().map(row);
-            println!("{}", output::right(output::table(HEADERS, rows.collect()), &[3]));
+            output::right(output::table(HEADERS, rows.collect()), &[3]).print();
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -332,7 +332,7 @@ async fn list(
     }
     vms.sort_by_cached_key(|vm| vm.name.to_lowercase());
     let rows = vms.iter().map(|vm| row(vm, age));
-    println!("{}", output::right(output::table(HEADERS, rows.collect()), &[5, 7]));
+    output::right(output::table(HEADERS, rows.collect()), &[5, 7]).print();
     Ok(ExitCode::SUCCESS)
 }
 

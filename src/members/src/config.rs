@@ -75,7 +75,7 @@ pub(super) fn run(command: Command, json: bool) -> CommandResult {
                 "# {}: a line that starts with #KEY shows a default, or an example; remove the # to change it.\n",
                 role.file_name()
             );
-            println!("{}", role.file(&head, &[]).trim_end());
+            output::block(role.file(&head, &[]).trim_end());
             Ok(ExitCode::SUCCESS)
         }
         Command::Show { role, config } => show(role, config.as_deref(), json),
@@ -130,10 +130,10 @@ fn show(role: ProcessRole, file: Option<&Path>, json: bool) -> CommandResult {
             println!("\n[{}] {}\n", section.name, section.meaning);
         }
         if file.is_some() {
-            println!("{}", output::table(["key", "value", "default", "meaning"], rows));
+            output::table(["key", "value", "default", "meaning"], rows).print();
         } else {
             let rows = rows.into_iter().map(|[key, _, default, meaning]| [key, default, meaning]);
-            println!("{}", output::table(["key", "default", "meaning"], rows.collect()));
+            output::table(["key", "default", "meaning"], rows.collect()).print();
         }
     }
     if json {

@@ -165,7 +165,7 @@ async fn list(connection: &Connection, json: bool) -> CommandResult {
     let all = membership.coordinators;
     let voters = all.iter().filter(|c| c.votes).count();
     let rows = all.into_iter().map(row);
-    println!("{}", output::right(output::table(HEADERS, rows.collect()), &[0, 5, 6]));
+    output::right(output::table(HEADERS, rows.collect()), &[0, 5, 6]).print();
     if voters > 0 && voters.is_multiple_of(2) {
         eprintln!(
             "{voters} coordinators vote, which survives no more losses than {}: add one or remove one",

@@ -122,7 +122,7 @@ fn print_findings(role: ProcessRole, findings: &[Finding], json: bool) -> ExitCo
         let rows = findings
             .iter()
             .map(|f| [f.area.to_owned(), f.what.clone(), verdict(f).to_owned(), f.detail.clone()]);
-        println!("{}", output::table(["area", "what", "verdict", "found"], rows.collect()));
+        output::table(["area", "what", "verdict", "found"], rows.collect()).print();
         let differs = findings.iter().filter(|finding| finding.verdict == Verdict::Differs).count();
         match stops {
             0 if differs > 0 => {

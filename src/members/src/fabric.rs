@@ -232,7 +232,7 @@ fn print_issued(
             "\nNext. To run a member on another machine, copy its identity folder there first: it holds all that the member needs.\n"
         );
         for command in commands {
-            eprintln!("  {command}");
+            output::error_block(format_args!("  {command}"));
         }
     }
 }
@@ -247,7 +247,7 @@ fn print_members(fabric: &FabricDir, issued: &[IssuedIdentity]) {
             output::or_dash(member.address.as_deref().unwrap_or_default()),
         ]
     });
-    println!("{}", output::table(["role", "name", "identity", "address"], rows.collect()));
+    output::table(["role", "name", "identity", "address"], rows.collect()).print();
 }
 
 /// The next step, in PowerShell where servers run as Windows services. A storage node that `is_new`

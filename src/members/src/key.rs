@@ -191,7 +191,8 @@ fn show(status: &api::KeyStatus, json: bool) {
         };
         [key.id.clone(), if key.id == active { "active" } else { "replaced" }.to_owned(), since]
     });
-    println!("{}\n", output::table(["key", "state", "activated"], keys.collect()));
+    output::table(["key", "state", "activated"], keys.collect()).print();
+    println!();
     let members = status.coordinators.iter().map(|member| {
         let unused = member.keys.iter().filter(|id| status.keys.iter().all(|key| key.id != **id));
         let unused: Vec<&str> = unused.map(String::as_str).collect();
@@ -204,5 +205,5 @@ fn show(status: &api::KeyStatus, json: bool) {
         [member.id.to_string(), member.name.clone(), file.to_owned(), unused]
     });
     let headers = ["coordinator", "name", "key file", "installed, not active"];
-    println!("{}", output::table(headers, members.collect()));
+    output::table(headers, members.collect()).print();
 }

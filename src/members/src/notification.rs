@@ -189,7 +189,7 @@ async fn list(connection: &Connection, json: bool) -> Result<(), CommandError> {
             let only = alarm_patterns(&receiver.only);
             [name, receiver.name, only, output::or_dash(&receiver.failure.unwrap_or_default())]
         });
-        println!("{}", output::table(["receiver", "sends", "alarms", "failure"], rows.collect()));
+        output::table(["receiver", "sends", "alarms", "failure"], rows.collect()).print();
     }
     Ok(())
 }

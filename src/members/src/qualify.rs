@@ -191,10 +191,10 @@ fn print_outcome(outcome: &Outcome) {
 
     for line in [&outcome.detail, &outcome.consequence].into_iter().filter(|line| !line.is_empty())
     {
-        println!("{:34}{}", "", output::plain(line));
+        println!("{:34}{line}", "");
     }
     for warning in &outcome.warnings {
-        println!("{:34}warning: {}", "", output::plain(warning));
+        println!("{:34}warning: {warning}", "");
     }
 }
 

@@ -64,7 +64,7 @@ pub(super) async fn run(args: ReportArgs, json: bool) -> CommandResult {
         return Ok(ExitCode::SUCCESS);
     }
     for line in document::summary(&report) {
-        println!("{}", output::plain(&line));
+        println!("{line}");
     }
     println!();
     let headers = [
@@ -77,10 +77,8 @@ pub(super) async fn run(args: ReportArgs, json: bool) -> CommandResult {
         "off-site copy",
         "immutable until",
     ];
-    println!(
-        "{}",
-        output::right(output::table(headers, report.vms.into_iter().map(row).collect()), &[3, 4])
-    );
+    output::right(output::table(headers, report.vms.into_iter().map(row).collect()), &[3, 4])
+        .print();
     if report.has_more {
         eprintln!("the report's lists are cut at 1000 entries; --csv lists all workloads");
     }

@@ -125,25 +125,22 @@ fn list(all: &api::StandbyList, json: bool) -> ExitCode {
         true => println!(
             "no VM has a standby; `outrider standby enable GROUP --to-host HOST` gives one to each VM of a group"
         ),
-        false => println!("{}", output::table(HEADERS, all.standbys.iter().map(row).collect())),
+        false => output::table(HEADERS, all.standbys.iter().map(row).collect()).print(),
     }
     for api::GroupStandbyPolicy { group, policy } in &all.policies {
-        println!("{}", output::plain(&format!("group {group} {}", policy::describe(policy))));
+        println!("group {group} {}", policy::describe(policy));
     }
     for standby in all.standbys.iter().filter(|it| it.problem.is_empty()) {
         if let Some(last) = standby.last_operation.as_ref().filter(|it| !it.failure.is_empty()) {
             let (name, when) = (&standby.name, output::ago(last.ended_unix_ms));
-            println!("{}", output::plain(&format!("{name}, {when}: {}", sentence(last))));
+            println!("{name}, {when}: {}", sentence(last));
         }
     }
     for api::SkippedStandby { name, reason } in &all.uncovered {
-        println!("{}", output::plain(&format!("{name}: {reason}")));
+        println!("{name}: {reason}");
     }
     for standby in all.standbys.iter().filter(|it| !it.problem.is_empty()) {
-        println!(
-            "{}",
-            output::plain(&format!("{}: {}; {}", standby.name, standby.problem, standby.remedy))
-        );
+        println!("{}: {}; {}", standby.name, standby.problem, standby.remedy);
     }
     ExitCode::SUCCESS
 }

@@ -57,7 +57,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
     let head = ["chunks", "first day, MiB", "later days", "total", "records", "read by a restore"];
-    println!("{}", output::table(head, candidates.iter().map(Candidate::row).collect()));
+    output::table(head, candidates.iter().map(Candidate::row).collect()).print();
     Ok(())
 }
 

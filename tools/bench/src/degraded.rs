@@ -88,7 +88,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         ]
     };
     let headers = ["FAULT", "FIRST BACKUP AND RESTORE", "BACKUP, RATE", "RESTORE, RATE"];
-    println!("{}", output::table(headers, faults.iter().map(row).collect()));
+    output::table(headers, faults.iter().map(row).collect()).print();
     Ok(ExitCode::SUCCESS)
 }
 

@@ -83,7 +83,7 @@ pub(super) fn run(args: &Args, json: bool) -> CommandResult {
             let kept = if m.kept { "yes" } else { "NO" };
             [m.name, m.value, m.limit, kept.to_owned()]
         });
-        println!("{}", output::table(["measure", "value", "limit", "kept"], rows.collect()));
+        output::table(["measure", "value", "limit", "kept"], rows.collect()).print();
         eprintln!("times depend on the machine and on what else it does; the ratio much less");
     }
     Ok(if kept || !args.check { ExitCode::SUCCESS } else { ExitCode::FAILURE })

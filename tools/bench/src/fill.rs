@@ -138,7 +138,7 @@ impl FillReport {
         });
         let [agents, storage, coordinators, _] = ROLE_HEADINGS;
         let head = ["data", "work", "bytes", "time/GiB", "CPU/GiB", agents, storage, coordinators];
-        println!("{}", output::table(head, rows.collect()));
+        output::table(head, rows.collect()).print();
         eprintln!("for each role: processor time of all its processes, peak memory of the largest");
     }
 }

@@ -167,7 +167,7 @@ fn print_table(result: &LargeOutput) {
     });
     let [agents, storage, coordinators, _] = ROLE_HEADINGS;
     let headings = ["work", "time", "CPU-s per GiB", agents, storage, coordinators];
-    println!("{}", output::right(output::table(headings, rows.collect()), &[1, 2, 3, 4, 5]));
+    output::right(output::table(headings, rows.collect()), &[1, 2, 3, 4, 5]).print();
 
     println!(
         "\n{} are stored in {}, and their restore has the hash of the source.",

@@ -63,7 +63,7 @@ pub(super) fn show(measures: Vec<Measurement>, check: bool, json: bool, note: &s
             };
             [m.name.to_owned(), m.value, m.goal, kept.to_owned()]
         });
-        println!("{}", output::table(["measure", "value", "goal", "kept"], rows.collect()));
+        output::table(["measure", "value", "goal", "kept"], rows.collect()).print();
         eprintln!("{note}");
     }
     if kept || !check { ExitCode::SUCCESS } else { ExitCode::FAILURE }

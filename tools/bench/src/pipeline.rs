@@ -171,7 +171,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         let mark = if i == slowest { "  <- slowest" } else { "" };
         [s.name.to_owned(), format!("{:.0}", s.rate()), format!("{}{mark}", s.note)]
     });
-    println!("{}", output::right(output::table(["stage", "MB/s", "note"], rows.collect()), &[1]));
+    output::right(output::table(["stage", "MB/s", "note"], rows.collect()), &[1]).print();
     println!(
         "\nend to end: {:.0} MB/s, {:.0}% of its slowest stage ({}), {:.0}% of what the stages could do sharing the \
          processors ({shared:.0} MB/s)",
@@ -183,7 +183,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let rows =
         serial_stages.into_iter().map(|it| [it.name, format!("{:.0}", it.mb_per_cpu_second)]);
     let table = output::table(["stage on one thread", "MB per CPU-second"], rows.collect());
-    println!("\n{}", output::right(table, &[1]));
+    println!();
+    output::right(table, &[1]).print();
     eprintln!(
         "rates are guest bytes of the disk per second; {workers} workers; each stage had the machine to itself"
     );

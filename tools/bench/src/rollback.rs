@@ -321,7 +321,7 @@ impl Report {
             ]
         });
         let headers = ["undone", "data", "by", "time", "downtime", "written", "extra space"];
-        println!("{}", output::right(output::table(headers, rows.collect()), &[1, 3, 4, 5, 6]));
+        output::right(output::table(headers, rows.collect()), &[1, 3, 4, 5, 6]).print();
     }
 }
 

@@ -203,7 +203,7 @@ impl ScaleReport {
             coordinators,
             simulator,
         ];
-        println!("{}", output::table(head, rows.collect()));
+        output::table(head, rows.collect()).print();
         eprintln!("for each role: processor time of all its processes, peak memory of the largest");
     }
 }

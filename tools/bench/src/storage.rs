@@ -209,7 +209,7 @@ fn show(args: &Args, measures: &[RateMeasure], memory: Option<u64>, json: bool) 
             [m.name.to_owned(), format!("{:.0}", m.rate / 1e6), share, goal, kept.to_owned()]
         });
         let head = ["measure", "MB/s", "share", "goal", "kept"];
-        println!("{}", output::right(output::table(head, rows.collect()), &[1]));
+        output::right(output::table(head, rows.collect()), &[1]).print();
         if let Some(memory) = memory {
             println!(
                 "\nmemory of the client and up to three storage nodes: at most {}",

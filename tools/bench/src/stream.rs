@@ -167,13 +167,11 @@ fn report(backups: Vec<StreamBackup>, json: bool) -> CommandResult {
             all.to_string(),
         ]
     };
-    println!(
-        "{}",
-        output::table(
-            ["program", "version", "time", "added", "processor, largest process"],
-            backups.iter().map(row).collect()
-        )
-    );
+    output::table(
+        ["program", "version", "time", "added", "processor, largest process"],
+        backups.iter().map(row).collect(),
+    )
+    .print();
     Ok(ExitCode::SUCCESS)
 }
 

@@ -165,7 +165,8 @@ pub async fn run(options: Options, json: bool) -> CommandResult {
             Ok(ExitCode::SUCCESS)
         }
         Some(failure) => {
-            eprintln!("\n{failure}");
+            let failure = failure.spanning_lines();
+            outrider_terminal::output::error_block(format_args!("\n{failure}"));
             if let Some(kept) = kept {
                 eprintln!("The logs and all data of this run are kept in {}", kept.display());
             }

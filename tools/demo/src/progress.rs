@@ -18,9 +18,9 @@ impl Progress {
     /// Prints one line.
     pub(super) fn line(&self, line: impl AsRef<str>) {
         if self.json {
-            eprintln!("{}", line.as_ref());
+            outrider_terminal::output::error_block(line.as_ref());
         } else {
-            println!("{}", line.as_ref());
+            outrider_terminal::output::block(line.as_ref());
         }
     }
 

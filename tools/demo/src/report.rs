@@ -210,39 +210,31 @@ impl DemoReport {
         });
         let headers =
             ["vm", "host", "points", "read", "sent", "stored", "dedup", "compression", "time"];
-        println!(
-            "{}",
-            output::right(output::table(headers, rows.collect()), &[2, 3, 4, 5, 6, 7, 8])
-        );
+        output::right(output::table(headers, rows.collect()), &[2, 3, 4, 5, 6, 7, 8]).print();
         println!();
         let rows = self.steps.iter().map(|s| {
             let result = if s.result.is_ok() { "ok" } else { "FAILED" };
             [s.name.to_owned(), result.to_owned(), format!("{:.1} s", s.seconds)]
         });
-        println!(
-            "{}",
-            output::right(output::table(["step", "result", "time"], rows.collect()), &[2])
-        );
+        output::right(output::table(["step", "result", "time"], rows.collect()), &[2]).print();
         println!();
         let rows = self
             .storage
             .iter()
             .map(|node| [node.name.clone(), bytes(node.stored_bytes), node.chunks.to_string()]);
         let table = output::table(["storage node", "stored", "chunks"], rows.collect());
-        println!("{}", output::right(table, &[1, 2]));
+        output::right(table, &[1, 2]).print();
         if self.processes.iter().any(|p| p.peak_rss_bytes > 0) {
             println!();
             let rows = self
                 .processes
                 .iter()
                 .map(|p| [p.name.clone(), bytes(p.peak_rss_bytes), p.starts.to_string()]);
-            println!(
-                "{}",
-                output::right(
-                    output::table(["process", "peak memory", "starts"], rows.collect()),
-                    &[1, 2]
-                )
-            );
+            output::right(
+                output::table(["process", "peak memory", "starts"], rows.collect()),
+                &[1, 2],
+            )
+            .print();
         }
     }
 }

@@ -542,8 +542,8 @@ fn offsite_point(state: &State, id: &str) -> Option<NameError> {
     readable.find_map(|target| {
         let ids = ids_begun_by(id)?;
         let mut repositories = target.repositories.values();
-        let (&point, _) = repositories
-            .find_map(|repository| repository.copies.range::<_, PointId>(ids.clone()).next())?;
+        let point =
+            repositories.find_map(|repository| repository.copies.ids_within(ids.clone()).next())?;
         let target = target.settings.name.clone();
         (!state.retention.deleted.contains_key(&point))
             .then_some(NameError::OffsitePoint { point, target })

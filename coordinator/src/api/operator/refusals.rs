@@ -95,7 +95,7 @@ pub(super) fn named(error: NameError) -> Status {
             return detailed(&error_code::RISK_NOT_ACCEPTED, detail);
         }
         NameError::UnknownHost(_) => &error_code::UNKNOWN_HOST,
-        NameError::Bad { .. } => &error_code::BAD_NAME,
+        NameError::Bad(_) => &error_code::BAD_NAME,
         NameError::PointOfOtherVm { .. } => return Status::invalid_argument(error.to_string()),
     };
     status(code, error.to_string())

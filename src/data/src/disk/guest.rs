@@ -229,7 +229,7 @@ fn volumes(disk: &GuestDisk, json: bool) -> CommandResult {
         ]
     });
     let headers = ["volume", "size", "type", "content", "label", "name"];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[0, 1]));
+    output::right(output::table(headers, rows.collect()), &[0, 1]).print();
     Ok(ExitCode::SUCCESS)
 }
 
@@ -276,7 +276,7 @@ fn directory(open: &OpenVolume, at: &OsStr, id: FileId, json: bool) -> CommandRe
         Err(e) => ["?".into(), "?".into(), "?".into(), format!("{} ({e})", entry.name)],
     });
     let headers = ["kind", "size", "modified", "name"];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[1]).trim_fmt());
+    output::right(output::table(headers, rows.collect()), &[1]).print_trimmed();
     Ok(ExitCode::SUCCESS)
 }
 
@@ -293,7 +293,7 @@ fn one(open: &OpenVolume, at: &OsStr, id: FileId, stat: &Stat, json: bool) -> Co
     }
     let headers = ["kind", "size", "modified", "name"];
     let shown = row(&at.to_string_lossy(), stat);
-    println!("{}", output::right(output::table(headers, vec![shown]), &[1]));
+    output::right(output::table(headers, vec![shown]), &[1]).print();
     if let Some(why) = &stat.unreadable {
         println!("content     not readable: {why}");
     }

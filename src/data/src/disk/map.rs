@@ -42,7 +42,7 @@ impl From<io::Error> for MapError {
 fn print(opened: &DiskFile, out: &mut impl Write) -> Result<(), MapError> {
     let files = files(opened);
     for (layer, file) in files.iter().enumerate() {
-        writeln!(out, "layer {layer:<4} {file}")?;
+        writeln!(out, "layer {layer:<4} {}", outrider_terminal::output::plain(file))?;
     }
     writeln!(out, "{:>18} {:>18} {:>6} {:>18}", "START", "LENGTH", "LAYER", "IN FILE AT")?;
     for_origins(opened, &mut |at| {

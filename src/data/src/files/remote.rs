@@ -4,7 +4,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use outrider_api as api;
-use outrider_terminal::{CommandError, CommandResult, output};
+use outrider_terminal::{CommandError, CommandResult};
 
 use super::source::Source;
 use crate::job;
@@ -62,7 +62,7 @@ impl Remote {
         let job = operator.call(call, &request).await?.job;
         announce(operator.point(&job.point_id).await.ok().as_ref());
         if !json {
-            println!("job {} restores {}", job.job_id, output::plain(&job.why));
+            println!("job {} restores {}", job.job_id, job.why);
         }
         job::wait(&operator, api::JobList::new(vec![job]), None, json).await
     }

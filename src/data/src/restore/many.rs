@@ -227,7 +227,7 @@ fn show(plan: &api::BulkRestorePlan) {
         ]
     });
     let headers = ["order", "vm", "point", "host", "place", "name", "up to", "intent", "what"];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[0, 6]));
+    output::right(output::table(headers, rows.collect()), &[0, 6]).print();
 
     if !plan.volumes.is_empty() {
         let rows = plan.volumes.iter().map(|volume| {
@@ -240,7 +240,8 @@ fn show(plan: &api::BulkRestorePlan) {
             ]
         });
         let headers = ["host", "volume", "vms", "need up to", "free"];
-        println!("\n{}", output::right(output::table(headers, rows.collect()), &[2, 3, 4]));
+        println!();
+        output::right(output::table(headers, rows.collect()), &[2, 3, 4]).print();
     }
 
     for restore in &plan.restores {
@@ -249,7 +250,7 @@ fn show(plan: &api::BulkRestorePlan) {
         for (label, text) in restore.outline.iter().flat_map(outline_lines) {
             if REPEATED_LINES.contains(&label) {
                 let line = format!("{label:<9} {}: {text}", restore.vm_name);
-                println!("{}", output::plain(&line));
+                println!("{line}");
             }
         }
 
@@ -328,7 +329,7 @@ fn begun(started: &api::StartedRestores, json: bool) -> ExitCode {
                 output::or_dash(&job.unwrap_or_default()),
             ]
         });
-        println!("{}", output::table(["vm", "name", "host", "what", "job"], rows.collect()));
+        output::table(["vm", "name", "host", "what", "job"], rows.collect()).print();
         remarks(plan);
         eprintln!("follow with `outrider job watch`");
     }
@@ -368,13 +369,10 @@ async fn follow(
     if json {
         output::result(ok, &api::StartedRestores { jobs: watched.seen, plan });
     } else {
-        println!(
-            "{}",
-            output::table(["vm", "name", "host", "result", "took", "why"], results(&plan))
-        );
+        output::table(["vm", "name", "host", "result", "took", "why"], results(&plan)).print();
         for job in plan.restores.iter().flat_map(|restore| &restore.job) {
             for (label, text) in job::way_back_lines(job) {
-                println!("{}", output::plain(&format!("{label:<9} {}: {text}", job.vm_name)));
+                println!("{label:<9} {}: {text}", job.vm_name);
             }
         }
     }

@@ -104,7 +104,7 @@ fn show(plan: &api::RestorePlan) {
     let vm_name = if plan.replaces.is_empty() { name_in_point } else { &plan.replaces };
     let outline_lines = |outline| job::outline_lines(outline, vm, vm_name);
     for (label, text) in plan.outline.iter().flat_map(outline_lines) {
-        println!("{label:<9} {}", output::plain(&text));
+        println!("{label:<9} {text}");
     }
     if plan.expected_ms > 0 && !is_rollback {
         println!("takes     about {}", output::millis(plan.expected_ms));
@@ -130,7 +130,7 @@ fn show(plan: &api::RestorePlan) {
 /// Prints what the host would do, with `prefix` before each subject.
 pub(super) fn show_effects(effects: &api::RestoreEffects, prefix: &str) {
     let line = |label: &str, text: String| {
-        println!("{}", output::plain(&format!("{label:<9} {prefix}{text}")));
+        println!("{label:<9} {prefix}{text}");
     };
     for api::PlannedFile { path, action, reason } in &effects.files {
         line(action, format!("{path}: {reason}"));

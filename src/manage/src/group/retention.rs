@@ -141,7 +141,7 @@ pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
                 return Ok(ExitCode::SUCCESS);
             }
             let rows = groups.into_iter().map(|it| [it.name, it.keep.to_string(), it.group_id]);
-            println!("{}", output::table(["group", "keeps", "id"], rows.collect()));
+            output::table(["group", "keeps", "id"], rows.collect()).print();
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -233,7 +233,7 @@ pub fn print(points: &[api::RetainedPoint]) {
             kept.reasons.join("; "),
         ]
     });
-    println!("{}", output::table(["point", "vm", "taken", "state", "why"], rows.collect()));
+    output::table(["point", "vm", "taken", "state", "why"], rows.collect()).print();
 }
 
 #[cfg(test)]

@@ -55,7 +55,7 @@ pub(super) async fn run(args: RunsArgs, json: bool) -> CommandResult {
     }
     for run in page.runs.iter().filter(|run| run.retryable > 0) {
         for failure in &run.failures {
-            eprintln!("{}", output::plain(&format!("{}: {}", failure.vm_name, failure.reason)));
+            eprintln!("{}: {}", failure.vm_name, failure.reason);
         }
         advise_retry(run);
     }
@@ -73,16 +73,16 @@ async fn show(operator: &Operator, id: &str, json: bool) -> CommandResult {
     print_runs(std::slice::from_ref(&details.run));
     println!();
     for job in &details.jobs {
-        println!("{}: {} (job {})", output::plain(&job.vm_name), job.state, job.job_id);
+        println!("{}: {} (job {})", job.vm_name, job.state, job.job_id);
         if !job.reason.is_empty() {
-            println!("  {}", output::plain(&job.reason));
+            println!("  {}", job.reason);
         }
         for warning in &job.warnings {
-            println!("  warning: {}", output::plain(warning));
+            println!("  warning: {warning}");
         }
     }
     for vm in &details.left_out {
-        println!("{}: not in this run; its condition is {}", output::plain(&vm.name), vm.condition);
+        println!("{}: not in this run; its condition is {}", vm.name, vm.condition);
     }
 
     if details.run.retryable > 0 {
@@ -134,5 +134,5 @@ fn print_runs(runs: &[api::GroupRun]) {
         "sent",
     ];
     let numbers = [3, 5, 6, 7, 8, 9, 10, 11, 12];
-    println!("{}", output::right(output::table(headers, rows.collect()), &numbers));
+    output::right(output::table(headers, rows.collect()), &numbers).print();
 }

@@ -103,7 +103,7 @@ pub(super) fn list(groups: &[api::Group]) {
         ]
     });
     let headers = ["group", "vms", "match", "runs", "next run", "skipped", "id"];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[1, 5]));
+    output::right(output::table(headers, rows.collect()), &[1, 5]).print();
 }
 
 /// The patterns that choose the group's VMs, in addition to names.
@@ -184,11 +184,10 @@ pub(super) fn preview(preview: &api::GroupPreview, vms: &[api::Vm]) {
     });
     match group.workloads.len() {
         0 => println!("no VM matches now, except any that an earlier group has (see --order)"),
-        count => println!(
-            "{count} {}\n\n{}",
-            if count == 1 { "VM" } else { "VMs" },
-            output::table(["vm", "host", "leaves group", "id"], members.collect())
-        ),
+        count => {
+            println!("{count} {}\n", if count == 1 { "VM" } else { "VMs" });
+            output::table(["vm", "host", "leaves group", "id"], members.collect()).print();
+        }
     }
     for moved in effect.moves.iter().filter(|moved| moved.to != group.name) {
         println!("{}", self::moved(moved));

@@ -48,7 +48,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
             Err(_) if args.group.is_some() && has_ended_meanwhile(&operator, &id).await => {}
             Err(error) => {
                 first_failure.get_or_insert(error.exit());
-                eprintln!("{}", error.during(format!("job {id} was not cancelled")));
+                output::error_block(error.during(format!("job {id} was not cancelled")));
             }
         }
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use outrider_api as api;
 use outrider_client::JobProgress;
-use outrider_terminal::output::{bytes, now};
+use outrider_terminal::output::{bytes, now, plain};
 
 use super::details;
 
@@ -82,6 +82,7 @@ impl Progress {
         if is_waiting {
             message = format!("{message}: {}", job.reason);
         }
+        let message = plain(&message).into_owned();
 
         let progress = JobProgress::of(job, now());
         let done_bytes = progress.map_or(stats.read_bytes, |progress| progress.done_bytes);

@@ -48,7 +48,7 @@ fn print_results(watched: Watched, skipped: &[api::SkippedVm], json: bool) -> Ex
     let Watched { mut seen, stopped } = watched;
     let gone = take_skipped(&mut seen);
     for vm in gone.iter().filter(|_| !json) {
-        eprintln!("{} is skipped: {}", output::plain(&vm.name), vm.reason);
+        eprintln!("{} is skipped: {}", vm.name, vm.reason);
     }
     let skipped = [skipped, &gone].concat();
     let failed: Vec<_> =
@@ -67,7 +67,7 @@ fn print_results(watched: Watched, skipped: &[api::SkippedVm], json: bool) -> Ex
             for warning in &job.warnings {
                 output::note(warning);
             }
-            eprintln!("{}", details::failure(job));
+            output::error_block(details::failure(job));
         }
         for job in seen.iter().filter(|job| !job.has_ended()) {
             eprintln!("{}", goes_on(job));

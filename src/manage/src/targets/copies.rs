@@ -125,7 +125,7 @@ fn print(reply: &api::OffsitePointList, json: bool) {
         "in fabric",
         "disk",
     ];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[5]));
+    output::right(output::table(headers, rows.collect()), &[5]).print();
 }
 
 pub(super) async fn retrieve(args: RetrieveArgs, json: bool) -> CommandResult {

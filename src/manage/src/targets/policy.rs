@@ -150,7 +150,7 @@ fn print(reply: &api::CopyPolicyChange, dry_run: bool, json: bool) {
         ("queued, about", text::usage(reply.first_copy)),
         ("each day, about", text::usage(reply.daily)),
     ];
-    println!("{}", output::fields(reply.policy.iter().flat_map(text::policy).chain(estimates)));
+    output::fields(reply.policy.iter().flat_map(text::policy).chain(estimates));
     if dry_run {
         eprintln!("nothing was changed");
     }
@@ -161,10 +161,8 @@ async fn list(connection: &Connection, json: bool) -> CommandResult {
     if json {
         output::result(true, &PolicyList { policies });
     } else {
-        println!(
-            "{}",
-            output::table(text::POLICY_HEADERS, policies.iter().map(text::policy_row).collect())
-        );
+        output::table(text::POLICY_HEADERS, policies.iter().map(text::policy_row).collect())
+            .print();
     }
     Ok(ExitCode::SUCCESS)
 }

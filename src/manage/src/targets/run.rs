@@ -241,12 +241,11 @@ pub(super) async fn follow(
                 _ => {
                     if !target.failure.is_empty() && target.failure != shown_failure {
                         spinner.suspend(|| {
-                            eprintln!("note: trying again: {}", output::plain(&target.failure));
+                            eprintln!("note: trying again: {}", target.failure);
                         });
                     }
-                    spinner.set_message(
-                        target.jobs.iter().map(text::job).collect::<Vec<_>>().join("; "),
-                    );
+                    let jobs = Vec::from_iter(target.jobs.iter().map(text::job)).join("; ");
+                    spinner.set_message(output::plain(&jobs).into_owned());
                     shown_failure = target.failure;
                     tokio::time::sleep(POLL_INTERVAL).await;
                     continue;

@@ -59,5 +59,5 @@ pub(super) fn show(vm: &api::Vm, json: bool) {
         ]
     });
     let table = output::table(["disk", "id", "size", "backup", "slot", "file"], rows.collect());
-    println!("{}", output::right(table, &[2]));
+    output::right(table, &[2]).print();
 }

@@ -275,7 +275,7 @@ fn print_next_steps(options: &Recover, issued: &[IssuedIdentity], is_recovered: 
             .extend(["outrider point list", "outrider fabric confirm-recovery"].map(str::to_owned));
     }
     if !commands.is_empty() {
-        eprintln!("\nNext:\n\n  {}\n", commands.join("\n  "));
+        output::error_block(format_args!("\nNext:\n\n  {}\n", commands.join("\n  ")));
     }
     if options.address.is_some() {
         eprintln!("If the address has changed, correct `coordinators` on all other machines.");

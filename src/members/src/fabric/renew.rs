@@ -55,7 +55,7 @@ pub(super) fn run(options: &Renew, json: bool) -> CommandResult {
     }
     let rows = renewed
         .map(|m| [m.role.to_owned(), m.name.to_owned(), m.identity_dir.display().to_string()]);
-    println!("{}", output::table(["role", "name", "identity"], rows.collect()));
+    output::table(["role", "name", "identity"], rows.collect()).print();
     eprintln!(
         "names and keys are the same. Where a process uses a copy of one of these folders, copy cert.pem there, for \
          coordinators renew.pem and renew.key, too; then start the processes that had stopped"

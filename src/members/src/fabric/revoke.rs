@@ -106,7 +106,7 @@ pub(super) async fn revoked(connection: Connection, json: bool) -> CommandResult
         let key = format!("{:.12}", revoked.key.as_deref().unwrap_or("all"));
         [revoked.member, key, output::time(revoked.at_unix_ms), revoked.by]
     });
-    println!("{}", output::table(["certificates of", "key", "revoked", "by"], rows.collect()));
+    output::table(["certificates of", "key", "revoked", "by"], rows.collect()).print();
     Ok(ExitCode::SUCCESS)
 }
 

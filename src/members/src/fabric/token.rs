@@ -80,7 +80,7 @@ pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
             if json {
                 output::result(true, &list);
             } else {
-                println!("{}", output::table(HEADERS, list.tokens.into_iter().map(row).collect()));
+                output::table(HEADERS, list.tokens.into_iter().map(row).collect()).print();
             }
             Ok(ExitCode::SUCCESS)
         }

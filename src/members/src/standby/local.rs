@@ -76,14 +76,11 @@ pub(crate) async fn run(args: Args, json: bool) -> CommandResult {
             && number >= args.failover.len();
         let dormant = "its original was deleted or was off: name it with --failover to start it";
         if let Some(why) = obstacle.or(is_left.then(|| dormant.to_owned())) {
-            eprintln!("{}", output::plain(&format!("{name}: skipped: {why}")));
+            eprintln!("{name}: skipped: {why}");
             failures.push(format!("{name}: {why}"));
             continue;
         }
-        eprintln!(
-            "{}: starting the standby, after any update that is in progress",
-            output::plain(name)
-        );
+        eprintln!("{name}: starting the standby, after any update that is in progress");
         let said = match host.fail_over(vm, options.clone()).await {
             Ok((started, notes)) => format!(
                 "{name}: {}; the VM lacks what the original wrote after {}",
@@ -95,7 +92,7 @@ pub(crate) async fn run(args: Args, json: bool) -> CommandResult {
                 format!("{name}: the failover failed: {error}")
             }
         };
-        eprintln!("{}", output::plain(&said));
+        eprintln!("{said}");
     }
     if !chosen.is_empty() {
         all = host.overview().await?;
@@ -111,13 +108,11 @@ pub(crate) async fn run(args: Args, json: bool) -> CommandResult {
             };
             [it.name, it.state, output::time(it.taken_unix_ms), it.vm, output::or_dash(problem)]
         };
-        println!(
-            "{}",
-            output::table(
-                ["VM", "state", "data from", "id", "problem"],
-                standbys.into_iter().map(row).collect()
-            )
-        );
+        output::table(
+            ["VM", "state", "data from", "id", "problem"],
+            standbys.into_iter().map(row).collect(),
+        )
+        .print();
     }
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

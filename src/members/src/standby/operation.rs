@@ -245,7 +245,7 @@ impl PendingOperation {
         let count = list.standbys.len();
         let following = operator.follow_standbys(&id, &mut list.standbys, |standby, step| {
             if !json {
-                eprintln!("{}: {step}", output::plain(&standby.name));
+                eprintln!("{}: {step}", standby.name);
             }
         });
         let followed =
@@ -266,13 +266,13 @@ impl PendingOperation {
             output::result(ok, &list);
         } else {
             for standby in &list.standbys {
-                println!("{}", output::plain(&outcome(standby, &id)));
+                println!("{}", outcome(standby, &id));
                 for warning in result_of(standby, &id).into_iter().flat_map(|it| &it.warnings) {
-                    println!("  warning: {}", output::plain(warning));
+                    println!("  warning: {warning}");
                 }
             }
             for api::SkippedStandby { name, reason } in &list.skipped {
-                println!("{}", output::plain(&format!("{name}: skipped: {reason}")));
+                println!("{name}: skipped: {reason}");
             }
             if count > list.standbys.len() {
                 println!("standbys removed: {}", count - list.standbys.len());
@@ -323,9 +323,9 @@ async fn show_plans(
     }
     for plan in answer.plans.iter().filter(|_| !json) {
         let verdict = if plan.is_possible { "possible" } else { "not possible" };
-        println!("{}: the {operation} is {verdict}", output::plain(&plan.name));
+        println!("{}: the {operation} is {verdict}", plan.name);
         for item in &plan.items {
-            println!("  {:<9} {}", item.kind, output::plain(&item.text));
+            println!("  {:<9} {}", item.kind, item.text);
         }
     }
     if answer.is_blocked && !json && answer.plans.iter().any(|it| it.is_possible) {

@@ -161,5 +161,5 @@ fn show(now: &api::GarbageCollection, json: bool) {
         "locked",
         "problem",
     ];
-    println!("{}", output::right(output::table(headers, rows.collect()), &[2, 3, 4, 5, 6, 7]));
+    output::right(output::table(headers, rows.collect()), &[2, 3, 4, 5, 6, 7]).print();
 }

@@ -42,7 +42,7 @@ pub(super) fn run(segment: &Path, json: bool) -> CommandResult {
             },
         );
     } else {
-        println!("{found}");
+        output::block(&found);
     }
     Ok(if sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -352,7 +352,7 @@ pub(super) fn show(now: &api::StorageLayout, json: bool) {
 
 fn nodes(now: &api::StorageLayout) {
     let rows = now.nodes.iter().map(row);
-    println!("{}", output::right(output::table(HEADERS, rows.collect()), &[4, 5, 6, 7, 8]));
+    output::right(output::table(HEADERS, rows.collect()), &[4, 5, 6, 7, 8]).print();
     println!("\n{}", replicas(now));
 }
 
@@ -376,7 +376,7 @@ fn groups(now: &api::StorageLayout) {
             output::or_dash(&pg.to.join(" ")),
         ]
     });
-    println!("{}", output::table(["group", "on", "phase", "to"], rows.collect()));
+    output::table(["group", "on", "phase", "to"], rows.collect()).print();
     now.waits.iter().for_each(|why| println!("waits: {why}"));
 }
 

@@ -75,7 +75,7 @@ pub(super) async fn run(connection: &Connection, json: bool) -> CommandResult {
             [node.name.clone(), (*at).clone(), rtt, packet, describe(path)]
         });
         let headers = ["storage", "address", "round trip", "packet", "found"];
-        println!("{}", output::right(output::table(headers, rows.collect()), &[2, 3]));
+        output::right(output::table(headers, rows.collect()), &[2, 3]).print();
     }
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -108,7 +108,8 @@ pub(crate) async fn run(args: &Args, json: bool) -> CommandResult {
         ]
     });
     let headers = ["group", "vms", "points", "logical", "unique", "a day", "frees", "damaged"];
-    println!("{}\n", output::right(output::table(headers, rows.collect()), &[1, 2, 3, 4, 5, 6, 7]));
+    output::right(output::table(headers, rows.collect()), &[1, 2, 3, 4, 5, 6, 7]).print();
+    println!();
     println!("stored       {} on all storage nodes, replicas included", bytes(stored));
     println!("free         {}, {}", bytes(free), full(&status.storage));
     println!(

@@ -128,11 +128,12 @@ impl ComparisonReport {
             "others",
             "times as fast",
         ];
-        println!("{}", output::table(head, self.rows.iter().map(ComparisonRow::times).collect()));
+        output::table(head, self.rows.iter().map(ComparisonRow::times).collect()).print();
         let [agents, storage, coordinators, simulator] = ROLE_HEADINGS;
         let head = ["cpu time, peak memory", agents, storage, coordinators, simulator, "others"];
         let rows = self.rows.iter().map(ComparisonRow::processes).collect();
-        println!("\n{}", output::table(head, rows));
+        println!();
+        output::table(head, rows).print();
         println!("\n{} of disks", bytes(self.data_bytes));
         for (when, sizes) in [("day 4", &self.stored_bytes), ("the removal", &self.left_bytes)] {
             let sizes: Vec<_> =

@@ -47,9 +47,9 @@ impl Greeting {
         let lines = lines
             .iter()
             .filter_map(|(name, text)| Some(format!("  {name:<14}{}\n", text.as_ref()?)));
-        eprintln!("Outrider is running.\n\n{}", lines.collect::<String>());
+        output::error_block(format_args!("Outrider is running.\n\n{}", lines.collect::<String>()));
         match self.next_step(urls.first()).await {
-            Ok(next) => eprintln!("Next: {next}"),
+            Ok(next) => output::error_block(format_args!("Next: {next}")),
             Err(error) => eprintln!("Next: see `outrider status`; {}", error.sentence()),
         }
     }
