@@ -24,8 +24,8 @@ use futures::StreamExt;
 use outrider_proto::ids::PointId;
 use outrider_proto::role::Role;
 use outrider_proto::rpc::storage_registry_client::StorageRegistryClient;
-use outrider_proto::rpc::targets_client::TargetsClient;
 use outrider_proto::rpc::{self, storage_down, storage_up, target_order};
+use outrider_settings::target::TargetChanges;
 use outrider_state::State;
 use outrider_state::offsite::CopyPolicy;
 use parking_lot::Mutex;
@@ -114,12 +114,8 @@ impl World {
 
     pub(super) async fn lock_target(&self, days: u16) -> Result<(), Status> {
         let immutable_for_ms = Some(u64::from(days) * 86_400_000);
-        let request = rpc::ChangeTargetRequest {
-            target: BUCKET.to_owned(),
-            changes: Some(rpc::TargetChanges { immutable_for_ms, ..Default::default() }),
-            ..Default::default()
-        };
-        self.ask(method!(TargetsClient::change_target), request).await.map(drop)
+        let changes = TargetChanges { immutable_for_ms, ..Default::default() };
+        self.order(async move |it| it.edit_target(BUCKET, changes, false).await).await
     }
 
     pub(super) fn bucket_fault(&self, fault: BucketFault) {

@@ -327,7 +327,7 @@ impl Claims {
             self.oracle.given_up(point.to_bytes(), &nodes);
         }
         self.note_superseded(ledger, change, after);
-        for (id, deleted) in &after.retention.deleted {
+        for (id, deleted) in after.retention.deleted.iter() {
             if !is_takeover && !before.retention.deleted.contains_key(id) {
                 self.check_deletion(ledger, deleted, before, after);
             }
@@ -336,7 +336,7 @@ impl Claims {
             }
         }
         self.excuse_uncounted_locks(ledger, before, after);
-        for (id, removing) in &after.retention.removing {
+        for (id, removing) in after.retention.removing.iter() {
             if !is_takeover && !before.retention.removing.contains_key(id) {
                 self.check_removal(ledger, *id);
                 if before.points.get(id).is_some_and(|point| point.way_back.is_some()) {

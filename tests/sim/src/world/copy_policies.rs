@@ -8,15 +8,13 @@ mod rules;
 
 use std::collections::BTreeSet;
 
+use outrider_api as api;
 use outrider_proto::ids::{PointId, VmKey};
-use outrider_proto::rpc;
-use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_state::State;
 
 pub(super) use self::ledger::CopyLedger;
 use self::rules::Policy;
 use super::World;
-use super::rpc::method;
 
 const COPIED: &str = "what a copy policy asks for is on its target, or an alarm says otherwise";
 const STOPPED: &str = "a VM that is no longer copied raises an alarm";
@@ -60,20 +58,19 @@ impl World {
 
     /// What the healed fabric neither copies nor reports yet.
     pub(super) async fn unmet_copy_policy(&self, state: &State) -> Option<Violation> {
-        let status = self.ask(method!(OperatorClient::status), rpc::StatusRequest {}).await;
-        let request = rpc::ListPointsRequest::default();
-        let listed = self.ask(method!(OperatorClient::list_points), request).await;
+        let status = self.ask(async move |it| it.fabric_status().await).await;
+        let listed = self.listed_points(false).await;
         let (Ok(status), Ok(listed)) = (status, listed) else {
             return Some((COPIED, "the leader does not answer".to_owned()));
         };
         let alarms = status.alarm_list;
         let is_behind = alarms.iter().any(|alarm| BACKLOG_ALARMS.contains(&alarm.code.as_str()));
-        let uncopied = self.uncopied(state, &listed.points).filter(|_| !is_behind);
+        let uncopied = self.uncopied(state, &listed).filter(|_| !is_behind);
         let uncopied = uncopied.map(|id| (COPIED, format!("{} is not", self.claims.label(id))));
         uncopied.or_else(|| self.unreported(state, &alarms))
     }
 
-    fn uncopied(&self, state: &State, shown: &[rpc::Point]) -> Option<PointId> {
+    fn uncopied(&self, state: &State, shown: &[api::RecoveryPoint]) -> Option<PointId> {
         let (stored, intact) = (self.bucket.points(), self.intact_points());
         let trusted = shown.iter().filter(|point| point.suspicion.is_empty());
         let trusted: BTreeSet<PointId> = trusted.flat_map(|point| point.point_id.parse()).collect();
@@ -100,7 +97,7 @@ impl World {
         Policy::all(state).iter().find_map(|p| p.vms.iter().find_map(|vm| of_vm(p, vm)))
     }
 
-    fn unreported(&self, state: &State, alarms: &[rpc::Alarm]) -> Option<Violation> {
+    fn unreported(&self, state: &State, alarms: &[api::Alarm]) -> Option<Violation> {
         let stopped = || alarms.iter().filter(|alarm| alarm.code == "copy-stopped");
         let (policies, ledger) = (Policy::all(state), self.claims.copies.lock());
         for policy in policies.iter().filter(|policy| !policy.has_group) {

@@ -7,14 +7,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use outrider_proto::ids::PointId;
-use outrider_proto::rpc;
-use outrider_proto::rpc::operator_client::OperatorClient;
-use outrider_proto::rpc::storage_layout_client::StorageLayoutClient;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::World;
-use super::rpc::method;
 use crate::story::{Command, Fault, MountPoint, Step};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -107,8 +103,7 @@ impl World {
 
     pub(super) async fn accept_empty(&self, node: String) -> Result<(), Status> {
         self.give_up_disk(&node);
-        let request = rpc::AcceptEmptyNodeRequest { node };
-        self.ask(method!(StorageLayoutClient::accept_empty_node), request).await.map(drop)
+        self.order(async move |it| it.accept_empty_node(&node).await).await
     }
 
     /// Each point that is shown as good can be restored from the storage nodes. They have to find missing
@@ -142,8 +137,7 @@ impl World {
     }
 
     async fn is_shown_as_good(&self, point: PointId) -> bool {
-        let request = rpc::ReadAccessRequest { point_id: point.to_string(), ..Default::default() };
-        let access = self.ask(method!(OperatorClient::read_access), request).await;
+        let access = self.read_access(point.to_string()).await;
         access.is_ok_and(|access| access.point.is_some_and(|point| point.damage.is_empty()))
     }
 

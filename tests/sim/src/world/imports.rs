@@ -6,13 +6,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use outrider_api as api;
 use outrider_proto::frame::Presence;
 use outrider_proto::ids::{ChunkId, DomainId, KeyEpoch, PointId, VmGuid, VmKey, VmRole, WriterId};
 use outrider_proto::layout::Layout;
 use outrider_proto::page::{ChunkRef, Links, Patch};
 use outrider_proto::record::Record;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{self, imports_client::ImportsClient};
+use outrider_proto::rpc;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
 use outrider_repository::import::{IdCache, ImportCatalogue, ImportHost, Importer};
 use outrider_repository::{AccessError, BackendError, ReadBackend};
@@ -23,7 +24,6 @@ use tokio::task::{JoinHandle, spawn_local};
 use tonic::Status;
 
 use super::World;
-use super::rpc::method;
 use super::vms::Checkpoint;
 use crate::storage::StorageTier;
 use crate::storage::backup::{CHUNKS_PER_LEAF, PATCHABLE, chunk_of, manifest};
@@ -103,7 +103,13 @@ impl ImportCatalogue for World {
     async fn begin(&self, request: rpc::BeginImportRequest) -> Result<rpc::ImportAccess, Status> {
         let mut points = self.imports.history.get().expect("it is being imported").points.iter();
         let (_, disk) = points.find(|it| Some(&it.0) == request.source.as_ref()).expect("its own");
-        let access = self.ask(method!(ImportsClient::begin_import), request).await?;
+        let request = api::BeginImportRequest {
+            source: api::Encoded(request.source.unwrap_or_default()),
+            domain: request.domain,
+            has_keys: request.has_keys,
+            former_fabric: request.former_fabric,
+        };
+        let access = self.ask(async move |it| it.begin_import(request).await).await?.access.0;
         if access.listed.is_none() {
             let checkpoint = Checkpoint {
                 instance: usize::MAX,
@@ -117,7 +123,8 @@ impl ImportCatalogue for World {
     }
 
     async fn commit(&self, request: rpc::CommitImportRequest) -> Result<rpc::CommitReply, Status> {
-        self.ask(method!(ImportsClient::commit_import), request).await
+        let request = api::CommitImportRequest { commit: api::Encoded(request) };
+        Ok(self.ask(async move |it| it.commit_import(request).await).await?.outcome.0)
     }
 }
 

@@ -5,7 +5,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_state::jobs::{JobEnd, JobStage};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -37,7 +37,7 @@ impl World {
         // Alarms about coordinators come from Raft, which is modelled here.
         let (alarms, expected) =
             (self.storage_alarms().await, member.starts_with('s') && !is_shared);
-        let names_it = |alarm: &rpc::Alarm| alarm.what.contains(&member);
+        let names_it = |alarm: &api::Alarm| alarm.what.contains(&member);
         if alarms.len() != usize::from(expected) || !alarms.iter().all(names_it) {
             self.recorder.fail(ALARM, format!("{alarms:?}"));
         }
@@ -53,7 +53,7 @@ impl World {
         }
     }
 
-    async fn storage_alarms(&self) -> Vec<rpc::Alarm> {
+    async fn storage_alarms(&self) -> Vec<api::Alarm> {
         let mut alarms = self.status().await.unwrap_or_default().alarm_list;
         alarms.retain(|it| it.code.starts_with("storage-") || it.object.starts_with("storage/"));
         alarms

@@ -4,17 +4,18 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use outrider_client::{JobProgress, has_ended};
+use outrider_api as api;
+use outrider_client::JobProgress;
 use outrider_proto::ids::{ChunkId, VmGuid};
 use outrider_proto::page::FANOUT;
-use outrider_proto::rpc::operator_client::OperatorClient;
+use outrider_proto::ticket;
 use outrider_proto::time::HOUR;
-use outrider_proto::{rpc, ticket};
+use outrider_settings::group::GroupSettings;
+use outrider_settings::schedule::ScheduleChanges;
 use tokio::time::{Instant, sleep};
 
 use super::World;
 use super::clocks::millis;
-use super::rpc::method;
 use super::vms::{HOSTS, LARGE_BLOCKS, LONG_RESTORE_RATE};
 use crate::runtime;
 use crate::storage::backup::{CHUNKS_PER_LEAF, INCOMPRESSIBLE};
@@ -75,7 +76,7 @@ fn a_short_outage_of_the_leader_ends_no_attempt() {
             sleep(Duration::from_secs(seconds)).await;
         }
 
-        let job = world.first_job(rpc::JobType::Backup).await;
+        let job = world.first_job(api::JobType::Backup).await;
         assert_eq!(attempt_ends(&job), [""]);
     });
 }
@@ -97,15 +98,15 @@ impl World {
         let place = self.vms.add(VM.to_owned(), VmGuid::random(), large_disk());
         self.vms.place(place, Some(HOSTS[0]));
 
-        let texts = |text: &str| Some(rpc::Texts { texts: vec![text.to_owned()] });
-        let changes = rpc::GroupChanges {
-            name_patterns: texts(VM),
-            rules: texts("daily at 00:01"),
-            hours: texts("00:00-06:00"),
+        let schedule = ScheduleChanges {
+            rules: Some(vec!["daily at 00:01".to_owned()]),
+            hours: Some(vec!["00:00-06:00".to_owned()]),
             stop_at_end: Some(true),
             zone: Some("UTC".to_owned()),
             ..Default::default()
         };
+        let name_patterns = Some(vec![VM.to_owned()]);
+        let changes = GroupSettings { name_patterns, schedule, ..Default::default() };
         self.create_or_edit_group(GROUP.to_owned(), changes).await.expect("a group");
         place
     }
@@ -117,15 +118,16 @@ impl World {
         let advice = format!("`outrider group edit {GROUP} --stop-at-end=false`");
         assert!(alarms.iter().any(|alarm| alarm.contains(&advice)), "{alarms:#?}");
 
-        let changes = rpc::GroupChanges { stop_at_end: Some(false), ..Default::default() };
+        let schedule = ScheduleChanges { stop_at_end: Some(false), ..Default::default() };
+        let changes = GroupSettings { schedule, ..Default::default() };
         self.create_or_edit_group(GROUP.to_owned(), changes).await.expect("edited");
     }
 
-    async fn back_up_for_days(self: &Rc<Self>, place: usize) -> rpc::Job {
+    async fn back_up_for_days(self: &Rc<Self>, place: usize) -> api::Job {
         let mut samples = Vec::new();
         let mut has_collected = false;
         for hour in 1..=LAST_HOUR {
-            let Some(sample) = self.sample_after_an_hour(rpc::JobType::Backup).await else { break };
+            let Some(sample) = self.sample_after_an_hour(api::JobType::Backup).await else { break };
 
             // That run has marked while a day of this backup was stored, and in no recovery point.
             let gc = self.gc_status(false).await.expect("a status");
@@ -140,7 +142,7 @@ impl World {
             }
         }
 
-        let job = self.first_job(rpc::JobType::Backup).await;
+        let job = self.first_job(api::JobType::Backup).await;
         assert_eq!(
             attempt_ends(&job),
             ["lost: its backup window closed", "moved", "moved", "done"]
@@ -151,7 +153,7 @@ impl World {
         job
     }
 
-    async fn restore_for_days(self: &Rc<Self>, place: usize, backup: &rpc::Job) {
+    async fn restore_for_days(self: &Rc<Self>, place: usize, backup: &api::Job) {
         self.pause_group(GROUP.to_owned(), true).await.expect("paused");
         self.vms.instances.lock()[place].disk.fill(1);
         let point = backup.point_id.parse().expect("a point");
@@ -160,14 +162,14 @@ impl World {
 
         let mut samples = Vec::new();
         for hour in 1..=LAST_HOUR {
-            let Some(sample) = self.sample_after_an_hour(rpc::JobType::Restore).await else {
+            let Some(sample) = self.sample_after_an_hour(api::JobType::Restore).await else {
                 break;
             };
             samples.push(sample);
             self.disturb(hour).await;
         }
 
-        let job = self.first_job(rpc::JobType::Restore).await;
+        let job = self.first_job(api::JobType::Restore).await;
         assert_eq!(attempt_ends(&job), ["done"]);
         assert_eq!(Some(self.vms.get(place).disk), self.claims.disk_of(point));
         check_result(&job, &job.attempts);
@@ -175,10 +177,10 @@ impl World {
     }
 
     /// `None` if the job has ended.
-    async fn sample_after_an_hour(&self, job_type: rpc::JobType) -> Option<ProgressSample> {
+    async fn sample_after_an_hour(&self, job_type: api::JobType) -> Option<ProgressSample> {
         pass(HOUR).await;
         let job = self.first_job(job_type).await;
-        if has_ended(&job) {
+        if job.has_ended() {
             return None;
         }
 
@@ -216,10 +218,10 @@ impl World {
         self.operate(Command::Delete { point: 1, last: false }).await;
     }
 
-    async fn first_job(&self, job_type: rpc::JobType) -> rpc::Job {
-        let request = rpc::ListJobsRequest { vm: VM.to_owned(), ..Default::default() };
-        let reply = self.ask(method!(OperatorClient::list_jobs), request).await.expect("a list");
-        let jobs = reply.jobs.into_iter().filter(|job| job.job_type() == job_type);
+    async fn first_job(&self, job_type: api::JobType) -> api::Job {
+        let query = api::JobQuery { vm: VM.to_owned(), ..Default::default() };
+        let reply = self.ask(async move |it| it.list_jobs(query)).await.expect("a list");
+        let jobs = reply.jobs.into_iter().filter(|job| job.job_type == job_type);
         jobs.min_by_key(|job| job.created_unix_ms).expect("a job")
     }
 }
@@ -244,11 +246,11 @@ async fn pass(time: Duration) {
     }
 }
 
-fn attempt_ends(job: &rpc::Job) -> Vec<&str> {
+fn attempt_ends(job: &api::Job) -> Vec<&str> {
     job.attempts.iter().map(|attempt| attempt.end.as_str()).collect()
 }
 
-fn check_result(job: &rpc::Job, attempts: &[rpc::Attempt]) {
+fn check_result(job: &api::Job, attempts: &[api::JobAttempt]) {
     assert!(job.data_safe && job.host_clean, "{job:#?}");
     assert!(job.ended_unix_ms - attempts[0].started_unix_ms > millis(HOUR * 72), "{job:#?}");
 

@@ -1,44 +1,35 @@
-//! An operator's commands, through the product's gRPC services.
+//! An operator's commands, through the product's operations.
 
 mod inventory;
-mod offsite;
+mod layout;
+mod lists;
+pub(super) mod offsite;
 
 use std::rc::Rc;
 
+use outrider_api as api;
+use outrider_coordinator::api::operator::OperatorService;
 use outrider_proto::ids::PointId;
-use outrider_proto::role::Role;
-use outrider_proto::rpc::keys_client::KeysClient;
-use outrider_proto::rpc::operator_client::OperatorClient;
-use outrider_proto::rpc::retention_client::RetentionClient;
-use outrider_proto::rpc::storage_layout_client::StorageLayoutClient;
-use outrider_proto::rpc::{self, LayoutAction};
 use outrider_proto::time::DAY_MS;
+use outrider_settings::group::GroupSettings;
+use outrider_settings::retention::RetentionRule;
+use outrider_settings::schedule::ScheduleChanges;
 use tonic::Status;
 
 use super::World;
-use super::rpc::{Method, method};
 use crate::oracle::retention::KeepRule;
 use crate::storage::DiskFault;
 use crate::story::Command;
 
-const OPERATOR: &str = "operator";
+pub(super) const OPERATOR: &str = "operator";
 
 impl World {
-    pub(super) async fn ask<Q: Clone + 'static, A: 'static>(
-        &self,
-        method: Method<Q, A>,
-        request: Q,
-    ) -> Result<A, Status> {
-        self.call((Role::Operator, OPERATOR), method, request).await
-    }
-
     /// Like [`Self::ask`], for a command whose answer tells nothing.
-    async fn order<Q: Clone + 'static, A: 'static>(
+    pub(super) async fn order<A: 'static>(
         &self,
-        method: Method<Q, A>,
-        request: Q,
+        operation: impl AsyncFnOnce(OperatorService) -> Result<A, Status> + 'static,
     ) -> Result<(), Status> {
-        self.ask(method, request).await.map(drop)
+        self.ask(operation).await.map(drop)
     }
 
     pub(super) async fn operate(self: &Rc<Self>, command: Command) {
@@ -68,19 +59,20 @@ impl World {
         point: PointId,
         command: Command,
     ) -> Result<(), Status> {
-        let request =
-            rpc::PointsRequest { point_ids: vec![point.to_string()], ..Default::default() };
-        let hold = |kept: rpc::KeptPoints| {
+        let point_ids = vec![point.to_string()];
+        let hold = |kept: api::RetainedPoints| {
             // The hold of an unusual change ends without a release.
             if kept.points.iter().any(|point| point.held_by == OPERATOR) {
-                self.claims
-                    .set_hold(point, kept.effect.map(|effect| effect.not_durable.is_empty()));
+                self.claims.set_hold(
+                    point,
+                    Some(kept.effect.not_durable.is_none_or(|why| why.is_empty())),
+                );
             }
         };
         match command {
             Command::Restore { .. } => {
                 let point_id = point.to_string();
-                let request = rpc::RestoreRequest {
+                let request = api::RestoreRequest {
                     point_id,
                     overwrite: true,
                     keep_guid: true,
@@ -89,27 +81,30 @@ impl World {
                     force: true,
                     ..Default::default()
                 };
-                self.order(method!(OperatorClient::restore), request).await
+                self.order(async move |it| it.restore(request).await).await
             }
             Command::Delete { last, .. } => {
-                let request = rpc::PointsRequest { last, ..request };
-                let result = self.order(method!(RetentionClient::delete_points), request).await;
+                let request = api::DeletePointsRequest { point_ids, last, ..Default::default() };
+                let result = self.order(async move |it| it.delete_points(request).await).await;
                 if result.as_ref().is_err_and(|refusal| refusal.message().contains("locked")) {
                     self.recorder.reach("a lock refused a deletion");
                 }
                 result
             }
             Command::DeleteCopy { .. } => self.delete_copy(point).await,
-            Command::Undelete { .. } => {
-                self.ask(method!(RetentionClient::undelete_points), request).await.map(hold)
-            }
+            Command::Undelete { .. } => self
+                .ask(async move |it| it.undelete_points(api::PointIds { point_ids }).await)
+                .await
+                .map(hold),
             Command::Hold { .. } => {
-                self.ask(method!(RetentionClient::hold_points), request).await.map(hold)
+                let request = api::HoldRequest { point_ids, ..Default::default() };
+                self.ask(async move |it| it.hold_points(request).await).await.map(hold)
             }
             Command::Release { .. } => {
                 self.claims.set_hold(point, None);
                 self.images.release(point);
-                self.order(method!(RetentionClient::release_points), request).await
+                self.order(async move |it| it.release_points(api::PointIds { point_ids }).await)
+                    .await
             }
             Command::Lock { days, .. } => {
                 let until_unix_ms = self.clocks.shown_ms(OPERATOR) + u64::from(days) * DAY_MS;
@@ -118,9 +113,9 @@ impl World {
                     self.coordinators.ids().map(|id| self.clocks.shown_ms(&format!("c{id}")));
                 let left_ms = until_unix_ms.saturating_sub(clocks.max().unwrap_or(0));
                 let end_ms = self.clocks.true_ms() + left_ms;
-                let request = rpc::PointsRequest { until_unix_ms, ..request };
-                let kept = self.ask(method!(RetentionClient::lock_points), request).await?;
-                if kept.lacking_nodes.is_empty() && !kept.storage_nodes.is_empty() {
+                let request = api::LockRequest { point_ids, until_unix_ms, long_lock: false };
+                let kept = self.ask(async move |it| it.lock_points(request).await).await?;
+                if kept.not_yet_enforced_by.is_empty() && !kept.enforced_by.is_empty() {
                     self.claims.locked(point, end_ms);
                 }
                 Ok(())
@@ -134,18 +129,13 @@ impl World {
         let state = self.coordinators.state().filter(|_| is_clear);
         let state = state
             .ok_or_else(|| Status::aborted("a clock is wrong, or there is no single leader"))?;
-        self.order(method!(RetentionClient::confirm_clock), rpc::ConfirmClockRequest {}).await?;
+        self.order(async move |it| it.confirm_clock().await).await?;
         self.claims.clock_confirmed(&state);
         Ok(())
     }
 
     async fn operate_on_fabric(self: &Rc<Self>, command: Command) -> Result<(), Status> {
         let group_name = |group: u8| format!("g{group}");
-        let layout = |action: LayoutAction, node: String| rpc::ChangeLayoutRequest {
-            action: action.into(),
-            node,
-            ..Default::default()
-        };
         match command {
             Command::Backup { vm } => self.back_up(self.vms.key(vm).to_string()).await,
             Command::BackupClone { vm } => self.back_up(self.clone_name(vm)?).await,
@@ -153,31 +143,30 @@ impl World {
                 let state = self.coordinators.state();
                 let job = state.and_then(|state| Some(state.jobs.unfinished().next()?.id));
                 let job_id = job.ok_or_else(|| Status::not_found("no job runs"))?.to_string();
-                let request = rpc::CancelJobRequest { job_id, ..Default::default() };
-                self.order(method!(OperatorClient::cancel_job), request).await
+                self.order(async move |it| it.cancel_job(&job_id).await).await
             }
             Command::Group { group, vm, own_keys, lock_days, daily } => {
-                let every_ms = if daily { DAY_MS } else { 0 };
-                let changes = rpc::GroupChanges {
+                let rules = Some(Vec::from_iter(daily.then(|| "every 1d".to_owned())));
+                let changes = GroupSettings {
                     add_vms: vec![self.vms.key(vm).to_string()],
-                    take: true,
+                    take_vms: true,
                     own_keys: Some(own_keys),
                     lock_for_ms: Some(u64::from(lock_days) * DAY_MS),
-                    policy: Some(rpc::Policy { every_ms, ..Default::default() }),
+                    schedule: ScheduleChanges { rules, ..Default::default() },
                     ..Default::default()
                 };
                 self.create_or_edit_group(group_name(group), changes).await
             }
             Command::GroupOfAll { group } => {
-                let name_patterns = Some(rpc::Texts { texts: vec!["*".to_owned()] });
-                let changes = rpc::GroupChanges { name_patterns, ..Default::default() };
+                let name_patterns = Some(vec!["*".to_owned()]);
+                let changes = GroupSettings { name_patterns, ..Default::default() };
                 self.create_or_edit_group(group_name(group), changes).await
             }
             Command::LeaveGroup { group, vm } => {
                 let remove_vms = vec![self.vms.key(vm).to_string()];
                 self.edit_group(
                     group_name(group),
-                    rpc::GroupChanges { remove_vms, ..Default::default() },
+                    GroupSettings { remove_vms, ..Default::default() },
                 )
                 .await
             }
@@ -191,16 +180,14 @@ impl World {
                 let (last, daily, monthly) = (last.into(), daily.into(), monthly.into());
                 self.claims
                     .retention_rule_set(group_name(group), KeepRule { last, daily, monthly });
-                let rule = rpc::RetentionRule { last, daily, monthly, ..Default::default() };
-                let request =
-                    rpc::SetRetentionRequest { group: group_name(group), rule: Some(rule) };
-                self.order(method!(RetentionClient::set_retention), request).await
+                let rule = RetentionRule { last, daily, monthly, ..Default::default() };
+                self.set_retention(group_name(group), rule).await
             }
             Command::ConfirmClock => self.confirm_clock().await,
             Command::AcceptRetention { group } => {
-                let request =
-                    rpc::AcceptRetentionRequest { group: group_name(group), vm: String::new() };
-                self.order(method!(RetentionClient::accept_retention), request).await
+                let request = api::AcceptRetentionRequest::default();
+                self.order(async move |it| it.accept_retention(&group_name(group), request).await)
+                    .await
             }
             Command::CopyPolicy(rules) => {
                 self.set_copy_policy(group_name(rules.group), rules).await
@@ -215,8 +202,7 @@ impl World {
             Command::MaintainTarget => self.maintain_target().await,
             Command::ForgetVm { vm } => self.forget_vm(vm).await,
             Command::PauseVm { vm, paused } => {
-                let request = rpc::PauseVmRequest { vm: self.vms.key(vm).to_string(), paused };
-                self.order(method!(OperatorClient::pause_vm), request).await
+                self.pause_vm(self.vms.key(vm).to_string(), paused).await
             }
             Command::Inherit { vm } => self.inherit(vm).await,
             Command::ClearChange { vm } => self.clear_change(self.vms.key(vm).to_string()).await,
@@ -225,8 +211,8 @@ impl World {
             Command::Distrust { host } => self.distrust(host).await,
             Command::RotateKey => {
                 let kit_keys = self.coordinators.install_new_key();
-                let request = rpc::RotateKeyRequest { kit_keys, dry_run: false };
-                self.order(method!(KeysClient::rotate_key), request).await?;
+                let request = api::RotateKeyRequest { kit_keys, dry_run: false };
+                self.order(async move |it| it.rotate_key(request).await).await?;
                 self.recorder.reach("a key was rotated");
                 Ok(())
             }
@@ -240,42 +226,27 @@ impl World {
                 self.apply_layout(replicas, min_durable).await
             }
             Command::Drain { node, cancel } => {
-                self.change_layout(layout(
-                    if cancel { LayoutAction::Keep } else { LayoutAction::Drain },
-                    node,
-                ))
-                .await
+                let request = api::DrainRequest { cancel, dry_run: false };
+                self.order(async move |it| it.drain_node(&node, request).await).await
             }
             Command::Replace { node, by } => {
-                self.change_layout(rpc::ChangeLayoutRequest {
-                    other: by,
-                    ..layout(LayoutAction::Replace, node)
-                })
-                .await
+                let request = api::ReplaceNodeRequest { new: by };
+                self.order(async move |it| it.replace_node(&node, request).await).await
             }
             Command::AcceptEmpty { node } => self.accept_empty(node).await,
             Command::SetZone { node, zone } => {
-                let zone = format!("z{zone}");
-                self.change_layout(rpc::ChangeLayoutRequest {
-                    zone,
-                    ..layout(LayoutAction::SetZone, node)
-                })
-                .await?;
+                let request = api::NodeZoneRequest { zone: format!("z{zone}") };
+                self.order(async move |it| it.set_node_zone(&node, request).await).await?;
                 self.apply_layout(0, 0).await
             }
             Command::SetCapacity { node, gib } => {
-                let capacity_bytes = u64::from(gib) << 30;
-                let request = layout(LayoutAction::SetCapacity, node);
-                self.change_layout(rpc::ChangeLayoutRequest { capacity_bytes, ..request }).await?;
+                let request = api::NodeCapacityRequest { capacity_bytes: u64::from(gib) << 30 };
+                self.order(async move |it| it.set_node_capacity(&node, request).await).await?;
                 self.apply_layout(0, 0).await
             }
             Command::RemoveNode { node, force, lose_data } => {
-                self.remove_node(rpc::ChangeLayoutRequest {
-                    force,
-                    lose_data,
-                    ..layout(LayoutAction::Remove, node)
-                })
-                .await
+                let request = api::RemoveNodeRequest { force, lose_data, ..Default::default() };
+                self.remove_node(node, request).await
             }
             Command::Recover => {
                 self.recover().await.map_err(|error| Status::aborted(error.to_string()))
@@ -285,25 +256,18 @@ impl World {
                 .then_some(())
                 .ok_or_else(|| Status::aborted("its folder is empty")),
             Command::ConfirmRecovery => {
-                self.order(
-                    method!(OperatorClient::confirm_recovery),
-                    rpc::ConfirmRecoveryRequest {},
-                )
-                .await
+                self.order(async move |it| it.confirm_recovery().await).await
             }
             Command::AddCoordinator { coordinator } => {
                 self.add_coordinator(coordinator.into()).await
             }
             Command::RemoveCoordinator { coordinator } => {
-                let request = rpc::RemoveCoordinatorRequest { id: coordinator.into() };
-                self.order(method!(OperatorClient::remove_coordinator), request).await
+                self.order(async move |it| it.remove_coordinator(&coordinator.to_string()).await)
+                    .await
             }
             Command::TransferLeader => {
-                self.order(
-                    method!(OperatorClient::transfer_leader),
-                    rpc::TransferLeaderRequest { id: 0 },
-                )
-                .await
+                let request = api::TransferLeaderRequest::default();
+                self.order(async move |it| it.transfer_leader(request).await).await
             }
             Command::Restore { .. }
             | Command::Delete { .. }
@@ -315,71 +279,6 @@ impl World {
         }
     }
 
-    pub(super) async fn gc_status(&self, run: bool) -> Result<rpc::CollectionReply, Status> {
-        let request = rpc::CollectionRequest { run, confirm: run, groups: false };
-        self.ask(method!(RetentionClient::collection), request).await
-    }
-
-    pub(super) async fn verify_storage(&self, id: u64) -> Result<rpc::VerifyStorageReply, Status> {
-        let request = rpc::VerifyStorageRequest { id: id.to_string(), ..Default::default() };
-        self.ask(method!(RetentionClient::verify_storage), request).await
-    }
-
-    async fn change_layout(&self, request: rpc::ChangeLayoutRequest) -> Result<(), Status> {
-        self.order(method!(StorageLayoutClient::change_layout), request).await
-    }
-
-    async fn apply_layout(&self, replicas: u8, min_durable: u8) -> Result<(), Status> {
-        let show =
-            || self.ask(method!(StorageLayoutClient::show_layout), rpc::ShowLayoutRequest {});
-        let (before, locked) = (show().await?, self.claims.locked_points(true));
-        let usable = before
-            .nodes
-            .iter()
-            .filter(|node| node.in_layout && self.storage.is_running(&node.name))
-            .count();
-        self.change_layout(rpc::ChangeLayoutRequest {
-            copies: replicas.into(),
-            min_durable: min_durable.into(),
-            ..Default::default()
-        })
-        .await?;
-        let is_fewer = replicas > 0 && usize::from(replicas) < usable.min(before.copies as usize);
-        if let Some(point) = locked.first().filter(|_| is_fewer && self.network.is_healthy()) {
-            let text = format!(
-                "{} is locked, and was reduced to {replicas} replicas",
-                self.claims.label(*point)
-            );
-            self.recorder.fail("a locked point keeps its replicas", text);
-        }
-        Ok(())
-    }
-
-    /// The operator then takes the machine away.
-    async fn remove_node(&self, request: rpc::ChangeLayoutRequest) -> Result<(), Status> {
-        let node = request.node.clone();
-        // Nobody may give up a locked point's last copy on a machine that works.
-        let works = self.storage.is_running(&node) && self.network.is_healthy();
-        let locked = self.claims.locked_points(true).into_iter().filter(|_| works);
-        let locked: Vec<_> = locked.map(PointId::to_bytes).collect();
-        let accepts_loss = request.lose_data;
-        let result = self.change_layout(request).await;
-        let has_left = |state: outrider_state::State| {
-            state.storage.desired.removed.contains_key(&node)
-                || state.storage.desired.of(&node).removing
-        };
-        // The answer may have been lost.
-        let is_removed = result.is_ok() || self.coordinators.state().is_some_and(has_left);
-        if is_removed && self.nodes.borrow_mut().remove(&node) {
-            self.recorder.reach("a node was removed");
-            self.removed.borrow_mut().insert(node.clone());
-            self.claims.storage_lost();
-            self.oracle.node_removed(&node, accepts_loss, &locked);
-            self.storage.crash(&node).await;
-        }
-        result
-    }
-
     pub(super) async fn add_coordinator(&self, id: u64) -> Result<(), Status> {
         let leader =
             self.coordinators.leader(|_| true).ok_or_else(|| Status::unavailable("no leader"))?;
@@ -388,7 +287,7 @@ impl World {
             self.coordinator_disk_fault(id, DiskFault::Empty);
         }
         self.start_coordinator(id);
-        let request = rpc::AddCoordinatorRequest { id, address: format!("c{id}:1") };
-        self.order(method!(OperatorClient::add_coordinator), request).await
+        let request = api::AddCoordinatorRequest { id, address: format!("c{id}:1") };
+        self.order(async move |it| it.add_coordinator(request).await).await
     }
 }

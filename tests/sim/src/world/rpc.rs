@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use futures::{Stream, StreamExt};
+use outrider_coordinator::access::actor::{Actor, acting};
+use outrider_coordinator::api::operator::OperatorService;
 use outrider_process::identity::PeerName;
 use outrider_proto::role::Role;
 use outrider_raft::caller::InProcessCaller;
@@ -18,6 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::World;
 use super::coordinators::Server;
+use super::operator::OPERATOR;
 use crate::storage::{Delivery, Links};
 
 /// How long a caller waits for an answer.
@@ -56,6 +59,25 @@ impl World {
         self.coordinators.leader(|name| self.network.answers(from, name)).ok_or_else(unreachable)
     }
 
+    /// Runs an operation on a leader, as the HTTP API does. The faults of the network spare operators,
+    /// so that their commands keep the order of the story.
+    pub(super) async fn ask<A: 'static>(
+        &self,
+        operation: impl AsyncFnOnce(OperatorService) -> Result<A, Status> + 'static,
+    ) -> Result<A, Status> {
+        let server = self.leader_for(OPERATOR)?;
+        let operator = server.operator.on_behalf_of(OPERATOR.to_owned());
+        let actor = Actor { name: format!("operator/{OPERATOR}"), ..Actor::default() };
+
+        let call = Box::pin(async move {
+            sleep(Duration::ZERO).await;
+            operator.confirm_leadership().await?;
+            acting(actor, operation(operator)).await
+        });
+        let answer = spawn_local(server.ended.run_until_cancelled_owned(call)).await;
+        answer.ok().flatten().ok_or_else(unreachable)?
+    }
+
     /// Calls a leader. The request may arrive late or twice, and the answer may be lost.
     pub(super) async fn call<Q: Clone + 'static, A: 'static>(
         &self,
@@ -71,11 +93,6 @@ impl World {
                 server.ended.run_until_cancelled(method(server.routes, request)).await
             })
         };
-        // The faults of the network spare operators, so that their commands keep the order of the story.
-        if caller.0 == Role::Operator {
-            let answer = deliver(Duration::ZERO).await.ok().flatten();
-            return answer.ok_or_else(unreachable)?.map(Response::into_inner);
-        }
         let exchange = async {
             let answer = match self.network.delivery(from, &server.name) {
                 Delivery::Lost => return None,

@@ -8,11 +8,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId, WriterId};
 use outrider_proto::layout::Layout;
 use outrider_proto::role::Role;
-use outrider_proto::rpc;
-use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::seal::{DomainKeys, Sealer};
 use outrider_state::State;
 use outrider_state::jobs::Job;
@@ -21,7 +20,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::World;
-use super::rpc::method;
 use super::vms::HOSTS;
 use crate::storage::DiskFault;
 use crate::storage::backup::read_back;
@@ -140,11 +138,8 @@ impl World {
         self.oracle.must_be_readable(&nodes).into_iter().map(PointId::from_bytes).collect()
     }
 
-    pub(super) async fn status(&self) -> Option<rpc::StatusReply> {
-        self.ask(method!(OperatorClient::status), rpc::StatusRequest {})
-            .await
-            .ok()
-            .filter(|status| !status.stale)
+    pub(super) async fn status(&self) -> Option<api::FabricStatus> {
+        self.ask(async move |it| it.fabric_status().await).await.ok().filter(|status| !status.stale)
     }
 
     /// Follows the recovery guide. The error says why the coordinators are not in order yet.
@@ -179,8 +174,7 @@ impl World {
             return Err("no coordinator leads a state that the storage nodes accept".to_owned());
         }
         let is_attached = |name: &String| {
-            let mut nodes =
-                status.iter().flat_map(|status| &status.storage).filter_map(|s| s.node.as_ref());
+            let mut nodes = status.iter().flat_map(|status| &status.storage);
             nodes.any(|node| node.name == *name && node.online)
         };
         if let Some(node) = self.nodes.borrow().iter().find(|node| !is_attached(node)) {
@@ -197,7 +191,7 @@ impl World {
             self.operate(Command::ConfirmRecovery).await;
         }
         // An old state may list machines that were taken away.
-        let listed = status.into_iter().flat_map(|status| status.storage).filter_map(|s| s.node);
+        let listed = status.into_iter().flat_map(|status| status.storage);
         for node in listed.filter(|node| self.removed.borrow().contains(&node.name)) {
             if let Some(state) = self.coordinators.state()
                 && !state.storage.desired.of(&node.name).removing
@@ -246,7 +240,7 @@ impl World {
         let Ok(reply) = self.verify_storage(0).await else { return false };
         let intact = self.intact_points();
         let damaged =
-            reply.damaged.iter().filter_map(|point| point.point_id.parse::<PointId>().ok());
+            reply.damaged_points.iter().filter_map(|point| point.point_id.parse::<PointId>().ok());
         for point in damaged.filter(|point| !intact.contains(point)) {
             self.recorder
                 .tell(format!("operator: deletes the damaged point {}", self.claims.label(point)));
@@ -307,13 +301,12 @@ impl World {
 
     /// A VM is protected only if one of its points can be read.
     async fn check_protection(&self, state: &State) {
-        let vms = self.ask(method!(OperatorClient::list_vms), rpc::ListVmsRequest::default()).await;
-        'vms: for vm in vms.map(|reply| reply.vms).unwrap_or_default() {
+        'vms: for vm in self.listed_vms().await.unwrap_or_default() {
             if vm.condition != "protected" {
                 continue;
             }
             self.recorder.reach("a VM was called protected");
-            for point in state.points.values().filter(|point| vm.key == Some((&point.vm).into())) {
+            for point in state.points.values().filter(|point| vm.vm == point.vm.to_string()) {
                 if self.read(point.id).await.is_ok() {
                     continue 'vms;
                 }
@@ -335,9 +328,8 @@ impl World {
         let is_gone =
             |job: &&Job| state.vms.get(&job.vm).is_some_and(|vm| vm.gone_since_ms.is_some());
         for job in state.jobs.unfinished().filter(is_gone).filter(|_| !self.shape.clustered) {
-            let request =
-                rpc::CancelJobRequest { job_id: job.id.to_string(), ..Default::default() };
-            let _ = self.ask(method!(OperatorClient::cancel_job), request).await;
+            let job_id = job.id.to_string();
+            let _ = self.order(async move |it| it.cancel_job(&job_id).await).await;
         }
     }
 
@@ -368,8 +360,7 @@ impl World {
         point: PointId,
         file: &str,
     ) -> Result<Vec<u64>, Box<dyn std::error::Error>> {
-        let request = rpc::ReadAccessRequest { point_id: point.to_string(), ..Default::default() };
-        let access = self.ask(method!(OperatorClient::read_access), request).await?;
+        let access = self.read_access(point.to_string()).await?;
         let (_layout, seen) = watch::channel(Layout::try_from(&access.layout.unwrap_or_default())?);
         let client = StoreClient::over(
             self.storage.transport("operator", Role::Operator),

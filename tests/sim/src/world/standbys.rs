@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_node::restore::standby::LocalStandbys;
-use outrider_proto::rpc::standbys_client::StandbysClient;
 use outrider_proto::rpc::{self, StandbyOperation};
+use outrider_settings::group::GroupSettings;
 use parking_lot::MutexGuard;
 use tokio::time::sleep;
 use tonic::Status;
 
-use super::rpc::method;
 use super::vms::{HOSTS, Instance, Side, Vms};
 use super::{World, agent};
 use crate::story::StandbyEvent;
@@ -57,25 +57,20 @@ impl Vms {
 
 impl World {
     pub(super) async fn enable_standbys(&self) {
-        let changes = rpc::GroupChanges {
-            name_patterns: Some(rpc::Texts { texts: vec!["vm*".into()] }),
-            ..Default::default()
-        };
+        let changes =
+            GroupSettings { name_patterns: Some(vec!["vm*".into()]), ..Default::default() };
         self.create_or_edit_group(GROUP.into(), changes).await.expect("a group");
-        self.set_standby_policy(Some(rpc::StandbyPolicy {
+        self.set_standby_policy(Some(api::StandbyPolicy {
             hosts: vec![HOSTS[2].into()],
             ..Default::default()
         }))
         .await;
     }
 
-    pub(super) async fn set_standby_policy(&self, policy: Option<rpc::StandbyPolicy>) {
-        self.ask(
-            method!(StandbysClient::set_standby_policy),
-            rpc::GroupStandbyPolicy { group: GROUP.into(), policy },
-        )
-        .await
-        .expect("a policy");
+    pub(super) async fn set_standby_policy(&self, policy: Option<api::StandbyPolicy>) {
+        self.order(async move |it| it.set_standby_policy(GROUP, policy).await)
+            .await
+            .expect("a policy");
     }
 
     pub(super) async fn standby_event(&self, vm: u8, event: StandbyEvent) {
@@ -122,20 +117,10 @@ impl World {
             StandbyEvent::Operate(operation) => {
                 self.vms.facts().is_replacing = false;
                 self.vms.facts().ordered.entry(number).or_default().push(operation);
-                let vms = vec![rpc::WantedStandby { vm: key, ..Default::default() }];
-                self.ask(
-                    method!(StandbysClient::operate_standbys),
-                    rpc::OperateStandbysRequest {
-                        operation: operation.into(),
-                        vms,
-                        options: Some(rpc::StandbyOptions {
-                            accept_loss: true,
-                            ..Default::default()
-                        }),
-                        ..Default::default()
-                    },
-                )
-                .await?;
+                let vms = vec![api::WantedStandby { vm: key, ..Default::default() }];
+                let request =
+                    api::StandbyRequest { operation, vms, accept_loss: true, ..Default::default() };
+                self.order(async move |it| it.operate_standbys(request).await).await?;
                 self.vms.facts().ordered.insert(number, vec![operation]);
             }
         }
@@ -167,12 +152,8 @@ impl World {
         let (mut last, mut is_backed_up) = (None, false);
         for _ in 0..MAX_ROUNDS {
             sleep(Duration::from_secs(4)).await;
-            let request = rpc::ListStandbysRequest { vm: self.vms.key(vm).to_string() };
-            last = self
-                .ask(method!(StandbysClient::list_standbys), request)
-                .await
-                .ok()
-                .and_then(|mut it| it.standbys.pop());
+            let key = self.vms.key(vm).to_string();
+            last = self.ask(async move |it| it.show_standby(&key)).await.ok();
             let is_idle =
                 self.coordinators.state().is_some_and(|it| it.jobs.unfinished().next().is_none());
             let Some(standby) = last.as_ref().filter(|it| it.progress.is_none() && is_idle) else {

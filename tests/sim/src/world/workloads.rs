@@ -6,17 +6,15 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_proto::ids::{VmGuid, VmKey};
-use outrider_proto::rpc;
-use outrider_proto::rpc::operator_client::OperatorClient;
-use outrider_proto::rpc::standbys_client::StandbysClient;
+use outrider_settings::group::GroupSettings;
 use outrider_state::State;
 use outrider_state::points::Point;
 use tokio::time::sleep;
 use tonic::Status;
 
 use super::World;
-use super::rpc::method;
 use super::standbys::GROUP;
 use super::streams::Source;
 use super::vms::{HOSTS, Side};
@@ -51,15 +49,14 @@ impl World {
         sleep(ROUND_TIME).await;
         // By their ids: a pattern would take a new instance in by its name.
         let add_vms = [VM, GUEST, "dump", "main"].map(str::to_owned).into();
-        let changes = rpc::GroupChanges { add_vms, ..Default::default() };
+        let changes = GroupSettings { add_vms, ..Default::default() };
         self.create_or_edit_group(GROUP.into(), changes).await.expect("a group");
         self.operate(Command::Keep { group: 0, last: 2, daily: 0, monthly: 0 }).await;
         self.operate(Command::AcceptRetention { group: 0 }).await;
-        let policy = rpc::StandbyPolicy { hosts: vec![HOSTS[2].into()], ..Default::default() };
+        let policy = api::StandbyPolicy { hosts: vec![HOSTS[2].into()], ..Default::default() };
         self.set_standby_policy(Some(policy)).await;
-        let link =
-            rpc::LimitHostRequest { host: GUEST.into(), vm: Some(VM.into()), ..Default::default() };
-        self.ask(method!(OperatorClient::limit_host), link).await.expect("a link");
+        let link = api::LimitHostRequest { vm: Some(VM.into()), ..Default::default() };
+        self.order(async move |it| it.limit_host(GUEST, link).await).await.expect("a link");
         for name in [VM, GUEST] {
             self.back_up(name.into()).await.expect("a job");
         }
@@ -87,7 +84,7 @@ impl World {
         }
         self.vms.facts().is_replacing = true;
         let vm = self.vms.key(0).to_string();
-        let request = rpc::RestoreRequest {
+        let request = api::RestoreRequest {
             replace: vm.clone(),
             vm,
             power_on: true,
@@ -96,7 +93,7 @@ impl World {
             force: true,
             ..Default::default()
         };
-        self.ask(method!(OperatorClient::restore), request).await.map(drop)
+        self.order(async move |it| it.restore(request).await).await
     }
 
     pub(super) async fn review(self: &Rc<Self>) {
@@ -128,17 +125,14 @@ impl World {
         };
         let state = self.coordinators.state().filter(is_idle);
         let state = state.ok_or_else(|| Status::unavailable("the fabric does not come to rest"))?;
-        let rows =
-            self.ask(method!(OperatorClient::list_vms), rpc::ListVmsRequest::default()).await?.vms;
-        let standbys = self
-            .ask(method!(StandbysClient::list_standbys), rpc::ListStandbysRequest::default())
-            .await?
-            .standbys;
+        let rows = self.listed_vms().await?;
+        let standbys = self.listed_standbys().await?;
         let alarms = self.status().await.unwrap_or_default().alarm_list;
         for Workload { name, kind, identity, key } in self.workloads() {
-            let id = Some(rpc::VmKey::from(&key));
-            let row = rows.iter().find(|row| row.key == id).cloned().unwrap_or_default();
-            let standby = standbys.iter().find(|it| it.vm == id || it.active_vm == id);
+            let id = key.to_string();
+            let row = rows.iter().find(|row| row.vm == id).cloned().unwrap_or_default();
+            let standby =
+                standbys.iter().find(|it| it.vm == id || it.active_vm.as_ref() == Some(&id));
             // What the side that lost a failover has written is listed apart.
             let is_own = |point: &Point| {
                 point.vm == key
@@ -172,7 +166,7 @@ impl World {
             {
                 return Err(Status::aborted(format!("{name} has lost its {what}: {alarms:?}")));
             }
-            if standby.is_some_and(|it| it.active_vm == id) {
+            if standby.is_some_and(|it| it.active_vm.as_ref() == Some(&id)) {
                 self.recorder.reach("a failed-over VM was reviewed");
             }
         }

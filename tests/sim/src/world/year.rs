@@ -14,14 +14,12 @@ mod standbys;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use outrider_api as api;
 use outrider_proto::ids::CheckpointId;
-use outrider_proto::rpc;
-use outrider_proto::rpc::operator_client::OperatorClient;
 
 pub(super) use self::clusters::ClusterFacts;
 use self::clusters::data_of;
 use super::World;
-use super::rpc::method;
 use crate::story::Step;
 use crate::year::oracle::{Alarm, Oracle, Order, Point, Switch};
 use crate::year::story::{GROUPS, YearShape, YearStep};
@@ -145,9 +143,7 @@ impl Staff {
     }
 
     async fn points(&self) -> Vec<Point> {
-        let request = rpc::ListPointsRequest::default();
-        let listing = self.world.ask(method!(OperatorClient::list_points), request).await;
-        let listed = listing.expect("the coordinator runs").points;
+        let listed = self.world.listed_points(false).await.expect("the coordinator runs");
         let points: Vec<_> = listed.into_iter().map(|point| self.with_content(point)).collect();
 
         self.world.vms.cluster_facts().unsaved_attacks.retain(|serial, attacked_ms| {
@@ -157,7 +153,7 @@ impl Staff {
     }
 
     /// The hypervisor knows what the point's checkpoint held.
-    fn with_content(&self, point: rpc::Point) -> Point {
+    fn with_content(&self, point: api::RecoveryPoint) -> Point {
         let id: CheckpointId = point.checkpoint_id.parse().expect("a checkpoint");
         let checkpoints = self.world.vms.checkpoints.lock();
         let vm = &self.world.vms.cluster_facts().checkpointed_vms[&id];

@@ -5,11 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_proto::ids::{PointId, TargetId};
 use outrider_proto::rpc;
-use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::rpc::target_job::Work;
-use outrider_proto::rpc::targets_client::TargetsClient;
 use outrider_repository::ReadBackend;
 use outrider_state::offsite::Repository;
 use tokio::time::{Instant, sleep};
@@ -19,7 +18,6 @@ use super::contents::Contents;
 use super::server::{Access, ObjectVersion};
 use crate::story::{BUCKET, BucketFault};
 use crate::world::World;
-use crate::world::rpc::method;
 
 const RESTORABLE: &str = "a copy that is shown as good can be restored from its target";
 const IMMUTABLE: &str = "a copy that is shown as immutable survives every credential";
@@ -147,18 +145,16 @@ impl World {
 
     /// Also waits for the jobs that follow from the run, and for the alarms.
     async fn run_on_target(&self, verify: bool, timeout: Duration) -> Result<(), Status> {
-        let request = rpc::RunTargetRequest {
-            target: BUCKET.to_owned(),
+        let request = api::RunTargetRequest {
             maintain: !verify,
             verify_percent: verify.then_some(100),
             ..Default::default()
         };
-        self.ask(method!(TargetsClient::run_target), request).await?;
+        self.ask(async move |it| it.run_target(BUCKET, request).await).await?;
         let (deadline, mut idle_polls) = (Instant::now() + timeout, 0);
         while idle_polls < 3 {
             sleep(POLL_INTERVAL).await;
-            let listed = self.ask(method!(TargetsClient::list_targets), Default::default()).await;
-            let target = listed?.targets.pop().unwrap_or_default();
+            let target = self.listed_targets().await?.pop().unwrap_or_default();
             let is_busy = target.maintenance_requested
                 || target.verification_requested
                 || target.jobs.iter().any(|job| job.kind != "repair");
@@ -215,13 +211,13 @@ impl World {
     /// The bucket has the copy that `vm list` shows for each VM, locked for as long as it shows.
     async fn check_recovery_status(&self) {
         let before = self.shown_repository();
-        let listed = self.ask(method!(OperatorClient::list_vms), Default::default()).await;
+        let listed = self.listed_vms().await;
         if before != self.shown_repository() {
             return;
         }
         let (Some((_, shown)), Ok(listed)) = (before, listed) else { return };
         let (ledger, server) = (self.bucket.ledger.borrow(), self.bucket.server.lock());
-        for vm in listed.vms {
+        for vm in listed {
             let Some(status) = vm.recovery.filter(|status| status.copy_unix_ms > 0) else {
                 continue;
             };
@@ -249,8 +245,7 @@ impl World {
     }
 
     async fn check_alarms(&self, is_verified: bool) {
-        let Ok(status) = self.ask(method!(OperatorClient::status), rpc::StatusRequest {}).await
-        else {
+        let Some(status) = self.status().await else {
             return;
         };
         let server = self.bucket.server.lock();

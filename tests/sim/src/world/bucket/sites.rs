@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_proto::ids::PointId;
-use outrider_proto::rpc;
-use outrider_proto::rpc::targets_client::TargetsClient;
 use outrider_proto::target::decode_note;
+use outrider_settings::retention::RetentionRule;
+use outrider_settings::target::{CopyPolicyChanges, TargetChanges};
 use tokio::time::{sleep, timeout};
 
 use super::connection::{READER, disk_identity};
@@ -16,7 +17,7 @@ use super::contents::Contents;
 use super::server::Server;
 use crate::story::{BUCKET, BucketFault, Command, DISKS, Fault, Shape, SiteEvent, Step};
 use crate::world::World;
-use crate::world::rpc::method;
+use crate::world::operator::offsite::credentials;
 
 const SERVED: &str = "a disk that is called up to date has the latest points";
 const RESTORABLE: &str = "a copy on a disk or in a second fabric is as good as it is shown";
@@ -68,41 +69,48 @@ impl World {
     }
 
     /// An empty address changes the target.
-    async fn set_target(&self, name: &str, url: &str, changes: rpc::TargetChanges) {
-        let (target, url, changes) = (name.to_owned(), url.to_owned(), Some(changes));
-        let request = rpc::ChangeTargetRequest { target, url, changes, ..Default::default() };
-        self.ask(method!(TargetsClient::change_target), request).await.expect("a valid target");
+    async fn set_target(&self, name: &str, url: &str, settings: TargetChanges) {
+        let request =
+            api::NewTarget { name: name.into(), url: url.into(), settings, dry_run: false };
+        let change = self.ask(async move |it| match request.url.is_empty() {
+            true => it.edit_target(&request.name, request.settings, false).await,
+            false => it.add_target(request).await,
+        });
+        change.await.expect("a valid target");
     }
 
     async fn add_policy(&self, target: &str, group: &str, last: u32) {
-        let keep = Some(rpc::RetentionRule { last, ..Default::default() });
-        let request = rpc::ChangeCopyPolicyRequest {
-            policy: target.to_owned(),
+        let keep = Some(RetentionRule { last, ..Default::default() }.into());
+        let request = api::NewCopyPolicy {
+            name: target.to_owned(),
             target: target.to_owned(),
             group: group.to_owned(),
-            changes: Some(rpc::CopyPolicyChanges { keep, ..Default::default() }),
-            ..Default::default()
+            settings: CopyPolicyChanges { keep, ..Default::default() },
+            dry_run: false,
         };
-        self.ask(method!(TargetsClient::change_copy_policy), request)
+        self.order(async move |it| it.add_copy_policy(request).await)
             .await
             .expect("a valid policy");
     }
 
     async fn start_run(&self, name: &str, run: TargetRun) {
-        let request = rpc::RunTargetRequest {
-            target: name.to_owned(),
-            copy: run == TargetRun::Copy,
-            maintain: run == TargetRun::Maintain,
-            verify_percent: (run == TargetRun::Verify).then_some(100),
+        let start = || {
+            let name = name.to_owned();
+            let request = api::RunTargetRequest {
+                copy: run == TargetRun::Copy,
+                maintain: run == TargetRun::Maintain,
+                verify_percent: (run == TargetRun::Verify).then_some(100),
+            };
+            self.order(async move |it| it.run_target(&name, request).await)
         };
-        while self.ask(method!(TargetsClient::run_target), request.clone()).await.is_err() {
+        while start().await.is_err() {
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until the target shows nothing left to do.
-    async fn finish_run(&self, name: &str, run: TargetRun) -> Result<rpc::Target, Violation> {
-        let mut target = rpc::Target::default();
+    async fn finish_run(&self, name: &str, run: TargetRun) -> Result<api::Target, Violation> {
+        let mut target = api::Target::default();
         let wait = async {
             self.start_run(name, run).await;
             while target.state != "idle"
@@ -112,18 +120,18 @@ impl World {
                 || target.repositories.iter().any(|it| it.connected && it.due_verdicts > 0)
             {
                 sleep(POLL_INTERVAL).await;
-                let request = rpc::ListTargetsRequest { target: name.to_owned() };
-                let listed = self.ask(method!(TargetsClient::list_targets), request).await;
-                target = listed.unwrap_or_default().targets.pop().unwrap_or_default();
+                let name = name.to_owned();
+                target = self.ask(async move |it| it.show_target(&name)).await.unwrap_or_default();
             }
         };
         let ended = timeout(RUN_TIMEOUT, wait).await;
         require(ended.is_ok(), ENDS, format!("{target:?}")).map(|()| target)
     }
 
-    async fn copies(&self, name: &str) -> Result<Vec<(PointId, rpc::OffsitePoint)>, Violation> {
-        let request = rpc::ListCopiesRequest { target: name.to_owned(), vm: String::new() };
-        let listed = self.ask(method!(TargetsClient::list_copies), request).await;
+    async fn copies(&self, name: &str) -> Result<Vec<(PointId, api::OffsitePoint)>, Violation> {
+        let name = name.to_owned();
+        let query = api::OffsitePointQuery::default();
+        let listed = self.ask(async move |it| it.list_copies(&name, &query)).await;
         let points = listed.map_err(|status| (ENDS, status.to_string()))?.points.into_iter();
         Ok(points.map(|it| (it.point_id.parse().expect("an id"), it)).collect())
     }
@@ -134,20 +142,18 @@ impl Sites {
         let Self { home, vault, .. } = self;
         home.operate(Command::GroupOfAll { group: 0 }).await;
         for disk in 0..DISKS {
-            let (add_disk, node) = (format!("/media/{disk}"), Some("s1".to_owned()));
-            let changes = rpc::TargetChanges { add_disk, node, ..Default::default() };
+            let add_disk = Some(format!("/media/{disk}"));
+            let node = Some("s1".to_owned());
+            let changes = TargetChanges { add_disk, node, ..Default::default() };
             home.set_target(USB, if disk == 0 { "disks:/media" } else { "" }, changes).await;
         }
         home.add_policy(USB, "g0", 3).await;
         home.set_target(READER, &format!("reader:{READER}"), Default::default()).await;
         home.add_policy(READER, "g0", 0).await;
-        let (key_id, secret) = ("id".to_owned(), "secret".to_owned());
-        let changes = rpc::TargetChanges {
-            credentials: Some(rpc::TargetCredentials { key_id, secret, ..Default::default() }),
-            pull: Some(rpc::PullSource {
-                coordinators: vec!["c1".into()],
-                identity_dir: "/id".into(),
-            }),
+        let changes = TargetChanges {
+            credentials: Some(credentials()),
+            pull_from: vec!["c1".into()],
+            pull_identity: Some("/id".into()),
             ..Default::default()
         };
         vault.set_target(BUCKET, &format!("s3://{BUCKET}/backups"), changes).await;
@@ -265,12 +271,11 @@ impl Sites {
         }
         let shown = |id| copies.iter().find(|(other, _)| *other == id).map(|(_, copy)| copy);
         for id in arrived {
-            let vm = state.points.get(&id).map(|point| rpc::VmKey::from(&point.vm));
-            let is_right = |it: &rpc::OffsitePoint| {
+            let vm = state.points.get(&id).map(|point| point.vm.to_string());
+            let is_right = |it: &api::OffsitePoint| {
                 it.policies.len() == 1
-                    && (vm.is_none() || it.vm == vm)
-                    && (it.state != "kept"
-                        || it.vm.as_ref().is_some_and(|vm| vm.realm != "(unknown)"))
+                    && vm.as_ref().is_none_or(|vm| it.vm == *vm)
+                    && (it.state != "kept" || !it.vm.starts_with("(unknown)"))
             };
             let text = format!("{} is shown as {:?}", home.claims.label(id), shown(id));
             require(shown(id).is_some_and(is_right), LISTED, text)?;
@@ -289,10 +294,10 @@ impl Sites {
         &self,
         server: &Server,
         id: PointId,
-        copy: &rpc::OffsitePoint,
+        copy: &api::OffsitePoint,
     ) -> Result<(), Violation> {
         // Without its VM, no fabric knows the point any more.
-        if copy.state != "kept" || copy.vm.as_ref().is_some_and(|vm| vm.realm == "(unknown)") {
+        if copy.state != "kept" || copy.vm.starts_with("(unknown)") {
             return Ok(());
         }
         let text = format!("{}: {copy:?}", self.home.claims.label(id));

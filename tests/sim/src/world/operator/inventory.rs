@@ -1,20 +1,44 @@
 //! An operator's commands for VMs, groups and hosts.
 
-use outrider_proto::rpc;
-use outrider_proto::rpc::groups_client::GroupsClient;
-use outrider_proto::rpc::operator_client::OperatorClient;
-use outrider_proto::rpc::retention_client::RetentionClient;
-use outrider_proto::rpc::revocations_client::RevocationsClient;
+use outrider_api as api;
+use outrider_settings::group::GroupSettings;
+use outrider_settings::retention::RetentionRule;
 use tonic::Status;
 
 use super::DAY_MS;
 use crate::world::World;
-use crate::world::rpc::method;
 
 impl World {
     pub(in crate::world) async fn back_up(&self, vm: String) -> Result<(), Status> {
-        let request = rpc::RunBackupRequest { vm, ..Default::default() };
-        self.order(method!(OperatorClient::run_backup), request).await
+        self.start_backup(vm).await.map(drop)
+    }
+
+    pub(in crate::world) async fn start_backup(&self, vm: String) -> Result<Vec<api::Job>, Status> {
+        let request = api::BackupRequest { vm, ..Default::default() };
+
+        Ok(self.ask(async move |it| it.back_up(request).await).await?.jobs)
+    }
+
+    pub(in crate::world) async fn pause_vm(&self, vm: String, paused: bool) -> Result<(), Status> {
+        self.order(async move |it| it.pause_vm(&vm, api::PauseRequest { paused }).await).await
+    }
+
+    pub(in crate::world) async fn continue_history(
+        &self,
+        vm: String,
+        from: String,
+    ) -> Result<(), Status> {
+        let request = api::InheritRequest { from, reduce_protection: true };
+
+        self.order(async move |it| it.inherit_vm(&vm, request).await).await
+    }
+
+    pub(in crate::world) async fn set_retention(
+        &self,
+        group: String,
+        rule: RetentionRule,
+    ) -> Result<(), Status> {
+        self.order(async move |it| it.change_retention(&group, rule.into()).await).await
     }
 
     pub(super) fn clone_name(&self, vm: u8) -> Result<String, Status> {
@@ -24,12 +48,7 @@ impl World {
     pub(super) async fn inherit(&self, vm: u8) -> Result<(), Status> {
         let name = self.clone_name(vm)?;
         self.claims.heir_declared(self.vms.clone_identity(vm), vm.into());
-        let request = rpc::InheritVmRequest {
-            vm: name,
-            from: self.vms.key(vm).to_string(),
-            reduce_protection: true,
-        };
-        self.order(method!(GroupsClient::inherit_vm), request).await?;
+        self.continue_history(name, self.vms.key(vm).to_string()).await?;
         let (state, key) = (self.coordinators.state().unwrap_or_default(), self.vms.key(vm));
         let active = state.jobs.active(&key).map(|job| job.id);
         let mut tasks = state.cleanup_tasks.values().filter(|task| task.vm == key);
@@ -49,15 +68,15 @@ impl World {
             self.claims.heir_declared(self.vms.clone_identity(vm), vm.into());
         }
         self.claims.cleanup_waived();
-        let request = rpc::ForgetVmRequest { vm: self.vms.key(vm).to_string() };
-        self.order(method!(GroupsClient::forget_vm), request).await
+        let key = self.vms.key(vm).to_string();
+        self.order(async move |it| it.forget_vm(&key).await).await
     }
 
     pub(in crate::world) async fn clear_change(&self, vm: String) -> Result<(), Status> {
         let clear = async |expected| {
-            let request =
-                rpc::ClearUnusualChangeRequest { vm: vm.clone(), expected, dry_run: false };
-            self.order(method!(RetentionClient::clear_unusual_change), request).await
+            let vm = vm.clone();
+            let request = api::ClearChangeRequest { expected, dry_run: false };
+            self.order(async move |it| it.clear_unusual_change(&vm, request).await).await
         };
 
         match clear(false).await {
@@ -66,31 +85,26 @@ impl World {
         }
     }
 
-    async fn group(&self, name: &str) -> Result<Option<rpc::Group>, Status> {
-        let reply =
-            self.ask(method!(OperatorClient::list_groups), rpc::ListGroupsRequest {}).await?;
-        Ok(reply.groups.into_iter().find(|group| group.name == name))
-    }
-
     pub(in crate::world) async fn create_or_edit_group(
         &self,
         name: String,
-        changes: rpc::GroupChanges,
+        changes: GroupSettings,
     ) -> Result<(), Status> {
-        let existing = self.group(&name).await?.unwrap_or_default().name;
-        self.edit_group(existing, rpc::GroupChanges { name: Some(name), ..changes }).await
+        let groups = self.ask(async move |it| Ok(it.list_groups())).await?;
+        if groups.iter().any(|listed| listed.group.name == name) {
+            return self.edit_group(name, changes).await;
+        }
+
+        let settings = GroupSettings { name: Some(name), ..on_purpose(changes) };
+        self.order(async move |it| it.create_group(settings).await).await
     }
 
     pub(super) async fn edit_group(
         &self,
         group: String,
-        changes: rpc::GroupChanges,
+        changes: GroupSettings,
     ) -> Result<(), Status> {
-        // The stories move VMs between groups on purpose.
-        let changes = rpc::GroupChanges { reduce_protection: true, long_lock: true, ..changes };
-        let request =
-            rpc::ChangeGroupRequest { group, changes: Some(changes), ..Default::default() };
-        self.order(method!(GroupsClient::change_group), request).await
+        self.order(async move |it| it.edit_group(&group, on_purpose(changes)).await).await
     }
 
     pub(in crate::world) async fn pause_group(
@@ -98,8 +112,7 @@ impl World {
         group: String,
         paused: bool,
     ) -> Result<(), Status> {
-        self.edit_group(group, rpc::GroupChanges { paused: Some(paused), ..Default::default() })
-            .await
+        self.order(async move |it| it.pause_group(&group, api::PauseRequest { paused }).await).await
     }
 
     pub(super) async fn delete_group(
@@ -107,17 +120,11 @@ impl World {
         group: String,
         delete_points: bool,
     ) -> Result<(), Status> {
-        let members = self.group(&group).await?.unwrap_or_default().vms;
-        let request = rpc::ListPointsRequest::default();
-        let mut points = self.ask(method!(OperatorClient::list_points), request).await?.points;
-        points.retain(|point| point.vm.as_ref().is_some_and(|vm| members.contains(vm)));
-        if delete_points && !points.is_empty() {
-            let point_ids = points.into_iter().map(|point| point.point_id).collect();
-            let request = rpc::PointsRequest { point_ids, last: true, ..Default::default() };
-            self.order(method!(RetentionClient::delete_points), request).await?;
-        }
-        let request = rpc::ChangeGroupRequest { group, delete: true, ..Default::default() };
-        self.order(method!(GroupsClient::change_group), request).await
+        let points =
+            if delete_points { api::PointDisposal::Delete } else { api::PointDisposal::Keep };
+        let request = api::DeleteGroupRequest { points, dry_run: false };
+
+        self.order(async move |it| it.delete_group(&group, request).await).await
     }
 
     pub(in crate::world) async fn retire_host(
@@ -125,14 +132,15 @@ impl World {
         host: String,
         cancel: bool,
     ) -> Result<(), Status> {
-        self.order(method!(OperatorClient::retire_host), rpc::RetireHostRequest { host, cancel })
+        self.order(async move |it| it.retire_host(&host, api::RetireHostRequest { cancel }).await)
             .await
     }
 
     pub(super) async fn forget_host(&self, host: String, force: bool) -> Result<(), Status> {
         self.claims.cleanup_waived();
-        let request = rpc::ForgetHostRequest { host: host.clone(), force };
-        self.order(method!(OperatorClient::forget_host), request).await?;
+        let name = host.clone();
+        self.order(async move |it| it.forget_host(&name, api::ForgetHostRequest { force }).await)
+            .await?;
         self.stop_agent(&host);
         Ok(())
     }
@@ -140,11 +148,16 @@ impl World {
     pub(super) async fn distrust(&self, host: String) -> Result<(), Status> {
         self.claims.cleanup_waived();
         let since_unix_ms = self.clocks.true_ms() - DAY_MS;
-        let request =
-            rpc::DistrustHostRequest { host: host.clone(), since_unix_ms, dry_run: false };
-        self.order(method!(RevocationsClient::distrust_host), request).await?;
+        let name = host.clone();
+        let request = api::DistrustRequest { since_unix_ms, plan: false };
+        self.order(async move |it| it.distrust_host(&name, request).await).await?;
         self.recorder.reach("a distrusted host caused new keys");
         self.stop_agent(&host);
         Ok(())
     }
+}
+
+/// The stories move VMs between groups on purpose.
+fn on_purpose(changes: GroupSettings) -> GroupSettings {
+    GroupSettings { reduce_protection: true, long_lock: true, ..changes }
 }

@@ -1,13 +1,15 @@
 //! An operator's commands for the off-site target.
 
+use outrider_api as api;
 use outrider_proto::ids::PointId;
-use outrider_proto::rpc;
-use outrider_proto::rpc::targets_client::TargetsClient;
+use outrider_settings::retention::RetentionRule;
+use outrider_settings::target::{
+    CopyPolicyChanges, CopySelection, TargetChanges, TargetCredentials,
+};
 use tonic::Status;
 
 use crate::story::{BUCKET, CopyRules};
 use crate::world::World;
-use crate::world::rpc::method;
 
 impl World {
     /// Adds the target and the group's policy, as far as they are missing.
@@ -16,90 +18,73 @@ impl World {
         group: String,
         CopyRules { second, last, daily, latest, nightly, .. }: CopyRules,
     ) -> Result<(), Status> {
-        let request = rpc::ListTargetsRequest::default();
-        let targets = self.ask(method!(TargetsClient::list_targets), request).await?.targets;
+        let targets = self.listed_targets().await?;
         if targets.is_empty() {
             self.add_target().await?;
         }
         let policy = policy_name(&group, second);
         let exists = targets.iter().flat_map(|target| &target.policies).any(|p| p.name == policy);
-        let changes = rpc::CopyPolicyChanges {
-            group: Some(group),
-            schedule: Some(rpc::Texts {
-                texts: Vec::from_iter(nightly.then(|| "daily at 01:00".to_owned())),
-            }),
-            select: Some(if latest { "latest" } else { "all" }.to_owned()),
-            keep: Some(rpc::RetentionRule {
-                last: last.into(),
-                daily: daily.into(),
-                ..Default::default()
-            }),
+        let keep = RetentionRule { last: last.into(), daily: daily.into(), ..Default::default() };
+        let settings = CopyPolicyChanges {
+            group: Some(group.clone()),
+            schedule: Some(Vec::from_iter(nightly.then(|| "daily at 01:00".to_owned()))),
+            select: Some(if latest { CopySelection::Latest } else { CopySelection::All }),
+            keep: Some(keep.into()),
             reduce_protection: true,
             ..Default::default()
         };
-        let request = rpc::ChangeCopyPolicyRequest {
-            policy,
-            target: if exists { "" } else { BUCKET }.to_owned(),
-            changes: Some(changes),
-            ..Default::default()
-        };
-        self.order(method!(TargetsClient::change_copy_policy), request).await
+        if exists {
+            return self
+                .order(async move |it| it.edit_copy_policy(&policy, settings, false).await)
+                .await;
+        }
+
+        let target = BUCKET.to_owned();
+        let request = api::NewCopyPolicy { name: policy, target, group, settings, dry_run: false };
+        self.order(async move |it| it.add_copy_policy(request).await).await
     }
 
     async fn add_target(&self) -> Result<(), Status> {
-        let credentials = rpc::TargetCredentials {
-            key_id: "id".into(),
-            secret: "secret".into(),
-            ..Default::default()
-        };
-        let request = rpc::ChangeTargetRequest {
-            target: BUCKET.to_owned(),
+        let request = api::NewTarget {
+            name: BUCKET.to_owned(),
             url: format!("s3://{BUCKET}/backups"),
-            changes: Some(rpc::TargetChanges {
-                credentials: Some(credentials),
-                ..Default::default()
-            }),
-            ..Default::default()
+            settings: TargetChanges { credentials: Some(credentials()), ..Default::default() },
+            dry_run: false,
         };
-        self.order(method!(TargetsClient::change_target), request).await
+        self.order(async move |it| it.add_target(request).await).await
     }
 
     pub(super) async fn remove_copy_policy(&self, group: &str, second: bool) -> Result<(), Status> {
         let policy = policy_name(group, second);
-        let request = rpc::ChangeCopyPolicyRequest { policy, remove: true, ..Default::default() };
-        self.order(method!(TargetsClient::change_copy_policy), request).await
+        self.order(async move |it| it.remove_copy_policy(&policy, false).await).await
     }
 
     pub(super) async fn confirm_copy_stop(&self) -> Result<(), Status> {
-        let request = rpc::ConfirmCopyStopRequest { target: BUCKET.to_owned(), vms: Vec::new() };
-        self.order(method!(TargetsClient::confirm_copy_stop), request).await
+        let request = api::ConfirmCopyStopRequest { vms: Vec::new() };
+        self.order(async move |it| it.confirm_copy_stop(BUCKET, request).await).await
     }
 
     pub(super) async fn remove_target(&self) -> Result<(), Status> {
-        let request = rpc::ChangeTargetRequest {
-            target: BUCKET.to_owned(),
-            remove: true,
-            ..Default::default()
-        };
-        self.order(method!(TargetsClient::change_target), request).await
+        self.order(async move |it| it.remove_target(BUCKET, false).await).await
     }
 
     pub(super) async fn maintain_target(&self) -> Result<(), Status> {
-        let request = rpc::RunTargetRequest {
-            target: BUCKET.to_owned(),
-            maintain: true,
-            ..Default::default()
-        };
-        self.order(method!(TargetsClient::run_target), request).await
+        let request = api::RunTargetRequest { maintain: true, ..Default::default() };
+        self.order(async move |it| it.run_target(BUCKET, request).await).await
     }
 
     pub(super) async fn delete_copy(&self, point: PointId) -> Result<(), Status> {
-        let request = rpc::DeleteCopiesRequest {
-            force: true,
-            target: BUCKET.to_owned(),
-            point_ids: vec![point.to_string()],
-        };
-        self.order(method!(TargetsClient::delete_copies), request).await
+        let request = api::DeleteCopiesRequest { force: true, point_ids: vec![point.to_string()] };
+        self.order(async move |it| it.delete_copies(BUCKET, request).await).await
+    }
+}
+
+pub(in crate::world) fn credentials() -> TargetCredentials {
+    TargetCredentials {
+        key_id: "id".into(),
+        secret: "secret".into(),
+        session_token: None,
+        identity: String::new(),
     }
 }
 

@@ -1,15 +1,13 @@
 //! The operator's commands for groups and VMs, the advice of alarms, and the report.
 
 use outrider_coordinator::reports;
-use outrider_proto::rpc;
-use outrider_proto::rpc::groups_client::GroupsClient;
-use outrider_proto::rpc::operator_client::OperatorClient;
-use outrider_proto::rpc::retention_client::RetentionClient;
+use outrider_settings::group::GroupSettings;
+use outrider_settings::retention::RetentionRule;
+use outrider_settings::schedule::ScheduleChanges;
 use tonic::Status;
 
 use super::Staff;
 use crate::oracle::retention::KeepRule;
-use crate::world::rpc::method;
 use crate::year::oracle::{
     Alarm, Gap, KEEP_LAST, Order, ReportRow, Selector, VmNumber, is_encrypted,
 };
@@ -17,8 +15,8 @@ use crate::year::story::{GROUPS, PointChoice, Purpose, Restore};
 
 const FIRST_RUN_HOUR: u8 = 22;
 
-fn texts(text: String) -> Option<rpc::Texts> {
-    Some(rpc::Texts { texts: vec![text] })
+fn texts(text: String) -> Option<Vec<String>> {
+    Some(vec![text])
 }
 
 impl Staff {
@@ -39,10 +37,8 @@ impl Staff {
 
             let keep = KeepRule { last: KEEP_LAST, daily: 0, monthly: 0 };
             self.world.claims.retention_rule_set(group.clone(), keep);
-            let rule = Some(rpc::RetentionRule { last: KEEP_LAST, ..Default::default() });
-            let request = rpc::SetRetentionRequest { group: group.clone(), rule };
-            let answer = self.world.ask(method!(RetentionClient::set_retention), request).await;
-            answer.expect("a retention policy");
+            let rule = RetentionRule { last: KEEP_LAST, ..Default::default() };
+            self.world.set_retention(group.clone(), rule).await.expect("a retention policy");
 
             self.run_hours.insert(group, FIRST_RUN_HOUR);
         }
@@ -55,14 +51,15 @@ impl Staff {
         self.run_hours.insert(group, hour);
     }
 
-    fn schedule_changes(&self, hour: u8) -> rpc::GroupChanges {
+    fn schedule_changes(&self, hour: u8) -> GroupSettings {
         // Stories begin on a Tuesday.
         let days = if self.shape.weekly { "tue" } else { "daily" };
-        rpc::GroupChanges {
+        let schedule = ScheduleChanges {
             rules: texts(format!("{days} at {hour}:00")),
             zone: Some("UTC".to_owned()),
             ..Default::default()
-        }
+        };
+        GroupSettings { schedule, ..Default::default() }
     }
 
     pub(super) async fn protect(&mut self, vm: VmNumber, group: String) -> Option<()> {
@@ -240,23 +237,14 @@ impl Staff {
             Order::BackUp { vm } => world.back_up(vm).await,
             Order::Protect { group, vm } => {
                 let changes =
-                    rpc::GroupChanges { add_vms: vec![vm], take: true, ..Default::default() };
+                    GroupSettings { add_vms: vec![vm], take_vms: true, ..Default::default() };
                 world.create_or_edit_group(group, changes).await
             }
             Order::PauseGroup { group, paused } => world.pause_group(group, paused).await,
-            Order::PauseVm { vm, paused } => {
-                let request = rpc::PauseVmRequest { vm, paused };
-                world.ask(method!(OperatorClient::pause_vm), request).await.map(drop)
-            }
-            Order::Forget { vm } => {
-                let request = rpc::ForgetVmRequest { vm };
-                world.ask(method!(GroupsClient::forget_vm), request).await.map(drop)
-            }
+            Order::PauseVm { vm, paused } => world.pause_vm(vm, paused).await,
+            Order::Forget { vm } => world.order(async move |it| it.forget_vm(&vm).await).await,
             Order::ClearChange { vm } => world.clear_change(vm).await,
-            Order::Inherit { vm, from } => {
-                let request = rpc::InheritVmRequest { vm, from, reduce_protection: true };
-                world.ask(method!(GroupsClient::inherit_vm), request).await.map(drop)
-            }
+            Order::Inherit { vm, from } => world.continue_history(vm, from).await,
         }
     }
 }

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use outrider_api as api;
 use outrider_footprint as footprint;
 use outrider_hypervisor::ReplicaRole;
 use outrider_proto::ids::{JobId, VmKey, VmRole};
-use outrider_proto::rpc;
-use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_state::jobs::Work;
 
 use super::Staff;
@@ -15,7 +14,6 @@ use super::alterations::junction_targets;
 use super::clusters::data_of;
 use super::plans::VmPlan;
 use crate::world::hypervisor::{SLOT, STANDBY_INFIX, disk_size};
-use crate::world::rpc::method;
 use crate::world::vms::{self, Instance, Role, Side};
 
 const STANDBY: &str = "standby";
@@ -24,7 +22,7 @@ const STANDBY: &str = "standby";
 pub(super) struct Snapshot {
     world: footprint::World,
     /// As `outrider vm list` shows them, with the lost ones.
-    workloads: Vec<rpc::Vm>,
+    workloads: Vec<api::Vm>,
     /// The jobs that have worked on standbys so far.
     standby_jobs: BTreeSet<JobId>,
 }
@@ -45,7 +43,7 @@ impl Snapshot {
     /// Leaves out the standbys of workloads that had none in `earlier`.
     fn leave_out_new_standbys(&mut self, earlier: &Self) {
         for workload in &self.workloads {
-            let is_same = |old: &&rpc::Vm| has_instance(workload, &id_of(old));
+            let is_same = |old: &&api::Vm| has_instance(workload, &id_of(old));
             let mut old_workloads = earlier.workloads.iter().filter(is_same);
             if old_workloads.all(|old| old.standby_host.is_empty()) {
                 for vm in self.world.vms.iter_mut().filter(|vm| vm.guid == id_of(workload)) {
@@ -107,9 +105,7 @@ impl Snapshot {
 impl Staff {
     /// Of a lost cluster, only the files are recorded.
     pub(super) async fn snapshot(&self) -> Snapshot {
-        let request = rpc::ListVmsRequest::default();
-        let listing = self.world.ask(method!(OperatorClient::list_vms), request).await;
-        let workloads = listing.expect("the coordinator runs").vms;
+        let workloads = self.world.listed_vms().await.expect("the coordinator runs");
 
         let mut world = footprint::World { orphans: self.orphans().await, ..Default::default() };
         for folder in [vms::volume(), junction_targets()].iter().filter(|folder| folder.exists()) {
@@ -141,7 +137,7 @@ impl Staff {
     pub(super) async fn judge_footprint(
         &mut self,
         mut before: Snapshot,
-        jobs: &[(VmPlan, rpc::Job)],
+        jobs: &[(VmPlan, api::Job)],
         was_agent_killed: bool,
     ) {
         let mut after = self.snapshot().await;
@@ -204,17 +200,17 @@ impl Staff {
         plan: &VmPlan,
         before: &Snapshot,
         after: &Snapshot,
-        job: &rpc::Job,
+        job: &api::Job,
     ) -> footprint::Vm {
         let checkpoint = plan.point.checkpoint_id.parse().expect("a checkpoint");
         let instance = self.world.vms.cluster_facts().checkpointed_vms[&checkpoint].clone();
         // The replication of a lost VM has ended with its loss.
         let mut vm = self.describe(&Instance { is_replicated: false, ..instance });
 
-        let is_continued = |workload: &&rpc::Vm| has_instance(workload, &plan.outline.continues);
-        let is_restored = |workload: &&rpc::Vm| workload.key == job.restored_vm;
+        let is_continued = |workload: &&api::Vm| has_instance(workload, &plan.outline.continues);
+        let is_restored = |workload: &&api::Vm| workload.vm == job.restored_vm;
         // Former instances are listed, too, as long as they exist.
-        let is_current = |workload: &&rpc::Vm| {
+        let is_current = |workload: &&api::Vm| {
             workload.instances.last().is_none_or(|current| *current == id_of(workload))
         };
         if let Some(workload) = before.workloads.iter().filter(is_current).find(is_continued) {
@@ -265,8 +261,8 @@ impl Staff {
 
     /// The files and folders that `outrider host orphans` lists.
     async fn orphans(&self) -> Vec<PathBuf> {
-        let request = rpc::ListOrphansRequest::default();
-        let listing = self.world.ask(method!(OperatorClient::list_orphans), request).await;
+        let query = api::OrphanQuery::default();
+        let listing = self.world.ask(async move |it| it.list_orphans(query).await).await;
         let orphans = listing.expect("the coordinator runs").orphans.into_iter();
 
         let names = orphans.flat_map(|orphan| orphan.chain.into_iter().chain([orphan.name]));
@@ -276,7 +272,7 @@ impl Staff {
 
 /// A job that cannot store the old state keeps the files that it names, so its disks stay where it has
 /// written them.
-fn keep_unstored_files(plan: &mut footprint::Plan, job: &rpc::Job, after: &Snapshot) {
+fn keep_unstored_files(plan: &mut footprint::Plan, job: &api::Job, after: &Snapshot) {
     let kept_files = Vec::from_iter(job.warnings.iter().filter_map(|warning| {
         let (path, _) = warning.split_once(" was kept: its present data could not be stored")?;
         Some(PathBuf::from(path))
@@ -290,7 +286,7 @@ fn keep_unstored_files(plan: &mut footprint::Plan, job: &rpc::Job, after: &Snaps
             || !kept_files.iter().any(|kept| kept.starts_with(path))
     });
 
-    let id = job.restored_vm.as_ref().map(id_of_key);
+    let id = Some(job.restored_vm.clone()).filter(|id| !id.is_empty());
     let Some(vm) = after.world.vms.iter().find(|vm| Some(&vm.guid) == id.as_ref()) else { return };
     for disk in plan.disks.iter_mut().filter(|disk| kept_files.contains(&disk.path)) {
         disk.path.clone_from(&vm.disks[SLOT].path);
@@ -301,7 +297,7 @@ fn keep_unstored_files(plan: &mut footprint::Plan, job: &rpc::Job, after: &Snaps
 /// an earlier job may have taken the planned number, or have freed a lower one by deleting a folder.
 fn renumber_folders(
     restores: &mut [footprint::Restore],
-    jobs: &[(VmPlan, rpc::Job)],
+    jobs: &[(VmPlan, api::Job)],
     before: &Snapshot,
     after: &Snapshot,
 ) {
@@ -310,7 +306,7 @@ fn renumber_folders(
 
     for (restore, (_, job)) in restores.iter_mut().zip(jobs) {
         let plan = &mut restore.plan;
-        let id = job.restored_vm.as_ref().map(id_of_key);
+        let id = Some(job.restored_vm.clone()).filter(|id| !id.is_empty());
         let vm = after.world.vms.iter().find(|vm| Some(&vm.guid) == id.as_ref());
         let Some(vm) = vm else { continue };
 
@@ -344,23 +340,19 @@ fn without_folder_numbers(path: &Path) -> PathBuf {
     names.collect()
 }
 
-pub(super) fn id_of_key(key: &rpc::VmKey) -> String {
-    VmKey::try_from(key).expect("a valid key").to_string()
+fn id_of(workload: &api::Vm) -> String {
+    workload.vm.clone()
 }
 
-fn id_of(workload: &rpc::Vm) -> String {
-    id_of_key(workload.key.as_ref().expect("a VM has a key"))
-}
-
-fn has_instance(workload: &rpc::Vm, id: &str) -> bool {
+fn has_instance(workload: &api::Vm, id: &str) -> bool {
     id_of(workload) == id || workload.instances.iter().any(|instance| instance == id)
 }
 
-fn group_of(workload: &rpc::Vm) -> Option<String> {
+fn group_of(workload: &api::Vm) -> Option<String> {
     Some(workload.group_name.clone()).filter(|name| !name.is_empty())
 }
 
-fn add_protection(vm: &mut footprint::Vm, workload: &rpc::Vm) {
+fn add_protection(vm: &mut footprint::Vm, workload: &api::Vm) {
     vm.group = group_of(workload);
     if !workload.standby_host.is_empty() {
         vm.relations.insert(STANDBY.to_owned(), workload.standby_host.clone());
@@ -394,7 +386,7 @@ fn describe_role(role: &Role) -> footprint::Role {
     footprint::Role { properties, ..Default::default() }
 }
 
-pub(super) fn ending(job: &rpc::Job) -> footprint::Ending {
+pub(super) fn ending(job: &api::Job) -> footprint::Ending {
     if job.state.starts_with("completed") && job.error_code.is_empty() {
         footprint::Ending::Completed
     } else if job.state.starts_with("cancel") {

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use outrider_proto::rpc;
-use outrider_proto::rpc::operator_client::OperatorClient;
+use outrider_api as api;
 use tokio::time::{Instant, sleep};
 
 use super::Staff;
 use super::calendar::{PATIENCE, pass_round};
 use super::clusters::{ClusterFacts, Hydration};
-use crate::world::rpc::method;
 use crate::year::oracle::{Instance, Interruption, VmNumber};
 use crate::year::story::{BackupStage, Course};
 
@@ -21,11 +19,10 @@ impl Staff {
         self.world.vms.let_guest_write(self.oracle.instance(vm)?.serial);
         let argument = self.oracle.safe_argument(vm);
         self.tell(format!("operator: backup run --vm {argument}"));
-        let request = rpc::RunBackupRequest { vm: argument, ..Default::default() };
-        let reply = self.world.ask(method!(OperatorClient::run_backup), request).await.ok()?;
+        let jobs = self.world.start_backup(argument).await.ok()?;
 
         self.wait_for_calls(after_calls).await;
-        if self.cancel(&reply.jobs, Interruption::Cancel).await {
+        if self.cancel(&jobs, Interruption::Cancel).await {
             self.world.recorder.reach("a backup was cancelled");
         }
         Some(())
@@ -39,9 +36,7 @@ impl Staff {
     ) -> Option<()> {
         self.tell(format!("operator: backup run --vm {}, which stays {stage:?}", vm.id));
         self.world.vms.cluster_facts().backup_delay = Some(stage);
-        let request = rpc::RunBackupRequest { vm: vm.id.clone(), ..Default::default() };
-        let reply = self.world.ask(method!(OperatorClient::run_backup), request).await;
-        let job_id = reply.ok()?.jobs.pop()?.job_id;
+        let job_id = self.world.start_backup(vm.id.clone()).await.ok()?.pop()?.job_id;
 
         let deadline = Instant::now() + PATIENCE;
         while Instant::now() < deadline {
@@ -93,7 +88,7 @@ impl Staff {
     /// Does what the story has planned for the jobs of a restore that has just begun.
     pub(super) async fn accompany(
         &self,
-        jobs: &[rpc::Job],
+        jobs: &[api::Job],
         course: Course,
     ) -> Option<Interruption> {
         let (interruption, state) = match course {
@@ -148,16 +143,19 @@ impl Staff {
     }
 
     /// Returns whether that was accepted for any of the jobs.
-    async fn cancel(&self, jobs: &[rpc::Job], interruption: Interruption) -> bool {
+    async fn cancel(&self, jobs: &[api::Job], interruption: Interruption) -> bool {
         let discard = interruption == Interruption::Discard;
         let command = if discard { "instant discard" } else { "job cancel" };
 
         let mut is_accepted = false;
         for job in jobs {
             self.tell(format!("operator: {command}, for {}", job.vm_name));
-            let request =
-                rpc::CancelJobRequest { job_id: job.job_id.clone(), discard, ..Default::default() };
-            match self.world.ask(method!(OperatorClient::cancel_job), request).await {
+            let job_id = job.job_id.clone();
+            let answer = self.world.ask(async move |it| match discard {
+                true => it.discard_job(&job_id, api::DiscardRequest::default()).await,
+                false => it.cancel_job(&job_id).await,
+            });
+            match answer.await {
                 Ok(_) => is_accepted = true,
                 Err(refusal) => self.tell(format!("  refused: {}", refusal.message())),
             }

@@ -2,16 +2,69 @@
 
 use std::path::PathBuf;
 
+use outrider_api as api;
 use outrider_footprint::{self as footprint, FileAction, Intent, PlannedDisk, RolePlan};
-use outrider_proto::rpc;
-use outrider_proto::rpc::plans_client::PlansClient;
-use outrider_proto::rpc::restores_client::RestoresClient;
 use tonic::Status;
 
 use super::Staff;
-use crate::world::rpc::method;
 use crate::year::oracle::Wish;
 use crate::year::story::{Course, PointChoice, Purpose, Restore};
+
+/// What the operator types.
+#[derive(Clone)]
+pub(super) struct RestoreCommand {
+    pub(super) request: api::BulkRestoreRequest,
+    pub(super) is_rollback: bool,
+    pub(super) is_quick: bool,
+}
+
+impl RestoreCommand {
+    /// The newest point of one VM, or one point, is requested by a call of its own. Both calls lead
+    /// to the same planner.
+    pub(super) fn single_request(&self) -> Option<api::RestoreRequest> {
+        let request = &self.request;
+        let [wanted] = &request.vms[..] else { return None };
+
+        (request.before_unix_ms == 0 && !request.before_change).then(|| api::RestoreRequest {
+            vm: wanted.vm.clone(),
+            point_id: wanted.point_id.clone(),
+            to_host: request.hosts.first().cloned().unwrap_or_default(),
+            ..request.options.clone()
+        })
+    }
+
+    /// `None` for a restore.
+    pub(super) fn rollback(&self, options: &api::RestoreRequest) -> Option<api::RollbackRequest> {
+        self.is_rollback.then(|| api::RollbackRequest {
+            vm: options.vm.clone(),
+            point_id: options.point_id.clone(),
+            quick: self.is_quick,
+            again: options.again,
+            force: options.force,
+            keep_replaced: options.keep_replaced,
+            power_on: options.power_on,
+            boot_check_seconds: options.boot_check_seconds,
+            ..Default::default()
+        })
+    }
+
+    /// `None` for a restore.
+    pub(super) fn bulk_rollback(&self) -> Option<api::BulkRollbackRequest> {
+        let request = self.request.clone();
+        let (named, chosen): (Vec<_>, Vec<_>) =
+            request.vms.into_iter().partition(|wanted| wanted.point_id.is_empty());
+
+        Some(api::BulkRollbackRequest {
+            options: self.rollback(&request.options)?,
+            group: request.group,
+            vms: named.into_iter().map(|wanted| wanted.vm).collect(),
+            point_ids: chosen.into_iter().map(|wanted| wanted.point_id).collect(),
+            before_unix_ms: request.before_unix_ms,
+            before_change: request.before_change,
+            will_confirm: request.will_confirm,
+        })
+    }
+}
 
 /// What the operator reads in a dry run.
 #[derive(Default)]
@@ -24,11 +77,11 @@ pub(super) struct Plan {
 /// What a plan says about one VM.
 #[derive(Clone)]
 pub(super) struct VmPlan {
-    pub(super) point: rpc::Point,
+    pub(super) point: api::RecoveryPoint,
     pub(super) host: String,
     pub(super) name: String,
-    pub(super) outline: rpc::RestoreOutline,
-    effects: rpc::RestoreEffects,
+    pub(super) outline: api::RestoreOutline,
+    effects: api::RestoreEffects,
     warnings: Vec<String>,
 }
 
@@ -121,7 +174,7 @@ impl VmPlan {
 
 impl Staff {
     /// A refusal is the plan's only obstacle.
-    pub(super) async fn dry_run(&self, command: &rpc::RestoresRequest) -> Plan {
+    pub(super) async fn dry_run(&self, command: &RestoreCommand) -> Plan {
         self.tell(format!("operator: {}", describe(command)));
         let plan = self.plan(command).await.unwrap_or_else(|refusal| Plan {
             obstacles: vec![refusal.message().to_owned()],
@@ -140,10 +193,10 @@ impl Staff {
         plan
     }
 
-    async fn plan(&self, command: &rpc::RestoresRequest) -> Result<Plan, Status> {
-        let all = self.world.ask(method!(RestoresClient::plan_restores), command.clone()).await;
-        if let Some(request) = single_request(command) {
-            let vm = self.world.ask(method!(PlansClient::plan_restore), request).await?;
+    async fn plan(&self, command: &RestoreCommand) -> Result<Plan, Status> {
+        let all = self.plan_all(command.clone()).await;
+        if let Some(request) = command.single_request() {
+            let vm = self.plan_one(command, request, false).await?;
             // This answer does not tell its warnings from its remarks, which explain no change.
             let warnings = all?.restores.into_iter().flat_map(|row| row.warnings);
             let vm_plan = VmPlan {
@@ -160,7 +213,7 @@ impl Staff {
         let mut plan = Plan::default();
         for vm in all?.restores {
             plan.obstacles.extend(vm.obstacles);
-            if vm.state == "restore" {
+            if vm.state == api::PlannedState::Restore {
                 plan.vms.push(VmPlan {
                     point: vm.point.unwrap_or_default(),
                     host: vm.host,
@@ -173,6 +226,30 @@ impl Staff {
         }
         Ok(plan)
     }
+
+    async fn plan_all(&self, command: RestoreCommand) -> Result<api::BulkRestorePlan, Status> {
+        let answer = self.world.ask(async move |it| match command.bulk_rollback() {
+            Some(rollback) => it.plan_rollbacks(rollback, false).await,
+            None => it.plan_restores(command.request, false).await,
+        });
+
+        Ok(answer.await?.plan)
+    }
+
+    pub(super) async fn plan_one(
+        &self,
+        command: &RestoreCommand,
+        request: api::RestoreRequest,
+        skip_preview: bool,
+    ) -> Result<api::RestorePlan, Status> {
+        let rollback = command.rollback(&request);
+        let answer = self.world.ask(async move |it| match rollback {
+            Some(rollback) => it.plan_rollback(rollback, skip_preview).await,
+            None => it.plan_restore(request, skip_preview).await,
+        });
+
+        Ok(answer.await?.plan)
+    }
 }
 
 /// The shortest command for the purpose. `arguments` has a name or an id for each wish.
@@ -181,80 +258,69 @@ pub(super) fn command_line(
     wishes: &[Wish],
     arguments: Vec<String>,
     is_lost: bool,
-) -> rpc::RestoresRequest {
+) -> RestoreCommand {
     let is_copy = matches!(restore.purpose, Purpose::Copy(_));
-    let options = rpc::RestoreRequest {
-        new_name: restore.name.clone().unwrap_or_default(),
+    let options = api::RestoreRequest {
+        name: restore.name.clone().unwrap_or_default(),
         overwrite: restore.purpose == Purpose::Overwrite,
-        rollback: restore.purpose == Purpose::RollBack,
-        quick: restore.quick,
         new_guid: restore.new_guid,
         keep_replaced: restore.keep_replaced,
         power_on: !is_copy,
         disconnect: is_copy && is_lost,
         instant: restore.course.is_instant(),
-        boot_check: (restore.course == Course::SlowBoot).then(rpc::BootCheck::default),
+        boot_check_seconds: (restore.course == Course::SlowBoot).into(),
         ..Default::default()
     };
-    let mut command = rpc::RestoresRequest {
+    let is_rollback = restore.purpose == Purpose::RollBack;
+    let mut request = api::BulkRestoreRequest {
         hosts: restore.host.iter().cloned().collect(),
         before_change: restore.point == PointChoice::BeforeChange,
-        will_confirm: options.overwrite || options.rollback,
-        options: Some(options),
+        will_confirm: options.overwrite || is_rollback,
+        options,
         ..Default::default()
     };
 
     let point = &wishes[0].point;
     if let Some(group) = &restore.group {
-        command.group.clone_from(group);
+        request.group.clone_from(group);
     } else if let PointChoice::Id(_) = restore.point {
-        command.vms.push(rpc::WantedVm { point_id: point.id.clone(), ..Default::default() });
+        request.vms.push(api::BulkRestoreVm { point_id: point.id.clone(), ..Default::default() });
     } else {
-        let wanted = arguments.into_iter().map(|vm| rpc::WantedVm { vm, ..Default::default() });
-        command.vms.extend(wanted);
+        let wanted =
+            arguments.into_iter().map(|vm| api::BulkRestoreVm { vm, ..Default::default() });
+        request.vms.extend(wanted);
     }
     if let PointChoice::Before(_) = restore.point {
-        command.before_unix_ms = point.taken_ms + 1;
+        request.before_unix_ms = point.taken_ms + 1;
     }
-    command
+    RestoreCommand { request, is_rollback, is_quick: restore.quick }
 }
 
-/// The newest point of one VM, or one point, is requested by a call of its own. Both calls lead to the
-/// same planner.
-pub(super) fn single_request(command: &rpc::RestoresRequest) -> Option<rpc::RestoreRequest> {
-    let [wanted] = &command.vms[..] else { return None };
-    (command.before_unix_ms == 0 && !command.before_change).then(|| rpc::RestoreRequest {
-        vm: wanted.vm.clone(),
-        point_id: wanted.point_id.clone(),
-        to_host: command.hosts.first().cloned().unwrap_or_default(),
-        ..command.options.clone().unwrap_or_default()
-    })
-}
-
-fn describe(command: &rpc::RestoresRequest) -> String {
-    let options = command.options.clone().unwrap_or_default();
-    let mut values = vec![("--group", &command.group)];
-    for wanted in &command.vms {
+fn describe(command: &RestoreCommand) -> String {
+    let request = &command.request;
+    let options = &request.options;
+    let mut values = vec![("--group", &request.group)];
+    for wanted in &request.vms {
         values.extend([("--vm", &wanted.vm), ("--point", &wanted.point_id)]);
     }
-    values.extend(command.hosts.iter().map(|host| ("--to-host", host)));
-    values.push(("--name", &options.new_name));
+    values.extend(request.hosts.iter().map(|host| ("--to-host", host)));
+    values.push(("--name", &options.name));
     let flags = [
-        ("--before TIME", command.before_unix_ms > 0),
-        ("--before-change", command.before_change),
+        ("--before TIME", request.before_unix_ms > 0),
+        ("--before-change", request.before_change),
         ("--instant", options.instant),
         ("--overwrite", options.overwrite),
-        ("--quick", options.quick),
+        ("--quick", command.is_quick),
         ("--new-guid", options.new_guid),
         ("--again", options.again),
         ("--force", options.force),
         ("--keep-replaced", options.keep_replaced),
         ("--power-on", options.power_on),
-        ("--boot-check", options.boot_check.is_some()),
+        ("--boot-check", options.boot_check_seconds > 0),
         ("--disconnect", options.disconnect),
     ];
 
-    let mut words = vec![if options.rollback { "rollback" } else { "restore" }];
+    let mut words = vec![if command.is_rollback { "rollback" } else { "restore" }];
     for (flag, value) in values.into_iter().filter(|(_, value)| !value.is_empty()) {
         words.extend([flag, value]);
     }

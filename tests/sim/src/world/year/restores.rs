@@ -2,17 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use outrider_api as api;
 use outrider_footprint::Ending;
-use outrider_proto::rpc;
-use outrider_proto::rpc::operator_client::OperatorClient;
-use outrider_proto::rpc::plans_client::PlansClient;
-use outrider_proto::rpc::restores_client::RestoresClient;
 use tonic::Status;
 
 use super::Staff;
-use super::footprints::{ending, id_of_key};
-use super::plans::{Plan, VmPlan, command_line, single_request};
-use crate::world::rpc::method;
+use super::footprints::ending;
+use super::plans::{Plan, RestoreCommand, VmPlan, command_line};
 use crate::year::oracle::{
     Instance, Intent, Interruption, Point, RestoreResult, RollbackReport, Wish, is_encrypted,
 };
@@ -22,9 +18,9 @@ use crate::year::story::{Course, PointChoice, Purpose, Restore, YEAR_HOSTS};
 #[derive(Default)]
 struct StartedCommand {
     /// The jobs that it has created.
-    new_jobs: Vec<rpc::Job>,
+    new_jobs: Vec<api::Job>,
     /// The jobs that it follows, of which some may have ended before it.
-    followed_jobs: Vec<rpc::Job>,
+    followed_jobs: Vec<api::Job>,
     /// Why it was refused, or has left a VM out.
     refusal: Option<String>,
 }
@@ -139,7 +135,7 @@ impl Staff {
     /// Gives the same command again.
     async fn repeat(
         &mut self,
-        command: &rpc::RestoresRequest,
+        command: &RestoreCommand,
         course: Course,
         (intent, wishes): (&Intent, &[Wish]),
         first: &RestoreResult,
@@ -149,7 +145,7 @@ impl Staff {
         }
 
         let mut command = command.clone();
-        command.options.get_or_insert_default().again = false;
+        command.request.options.again = false;
         let replaces_again = first.has_succeeded && *intent == Intent::Overwrite;
         let written =
             if replaces_again { self.let_restored_guests_write(first) } else { Vec::new() };
@@ -225,21 +221,21 @@ impl Staff {
         &mut self,
         restore: &mut Restore,
         wishes: &[Wish],
-    ) -> Option<(rpc::RestoresRequest, Plan)> {
+    ) -> Option<(RestoreCommand, Plan)> {
         let mut arguments: Vec<_> =
             wishes.iter().map(|wish| self.oracle.restore_argument(wish.vm)).collect();
         let mut tried_remedies = Vec::new();
         loop {
             let is_lost = self.oracle.instance(wishes[0].vm).is_none();
             let mut command = command_line(restore, wishes, arguments.clone(), is_lost);
-            let options = command.options.get_or_insert_default();
+            let options = &mut command.request.options;
             options.again = tried_remedies.contains(&Remedy::RestoreAgain);
             options.force = tried_remedies.contains(&Remedy::EndReplication);
 
             let names_points = tried_remedies.contains(&Remedy::NamePoints);
             if names_points {
-                command.before_unix_ms = 0;
-                for (wanted, wish) in command.vms.iter_mut().zip(wishes) {
+                command.request.before_unix_ms = 0;
+                for (wanted, wish) in command.request.vms.iter_mut().zip(wishes) {
                     wanted.point_id.clone_from(&wish.point.id);
                 }
             }
@@ -299,7 +295,7 @@ impl Staff {
     /// `first_vm` keeps it from running.
     async fn run(
         &mut self,
-        command: &rpc::RestoresRequest,
+        command: &RestoreCommand,
         mut plan: Plan,
         restore: &Restore,
         first_vm: Option<&Instance>,
@@ -346,9 +342,8 @@ impl Staff {
             planned_jobs.extend(vm_plan.map(|vm_plan| (vm_plan.clone(), job)));
         }
 
-        let is_rollback = command.options.as_ref().is_some_and(|options| options.rollback);
         let mut result = RestoreResult {
-            rollback: is_rollback.then(|| self.rollback_report(command, &planned_jobs)),
+            rollback: command.is_rollback.then(|| self.rollback_report(command, &planned_jobs)),
             interruption,
             has_succeeded: started.refusal.is_none(),
             advises_start: false,
@@ -364,8 +359,8 @@ impl Staff {
                     warning.contains(" be stored") || warning.contains("in no recovery point")
                 }),
             was_volume_full: self.world.vms.cluster_facts().are_volumes_full,
-            is_for_one_vm: command.vms.len() == 1,
-            has_new_guid: command.options.as_ref().is_some_and(|options| options.new_guid),
+            is_for_one_vm: command.request.vms.len() == 1,
+            has_new_guid: command.request.options.new_guid,
         };
         for job in &started.followed_jobs {
             let is_new = started.new_jobs.contains(job);
@@ -378,7 +373,10 @@ impl Staff {
             }
         }
 
-        if result.has_succeeded && command.will_confirm && single_request(command).is_none() {
+        if result.has_succeeded
+            && command.request.will_confirm
+            && command.single_request().is_none()
+        {
             self.confirm(&started.followed_jobs).await;
         }
 
@@ -389,10 +387,8 @@ impl Staff {
     }
 
     /// The points to which these jobs offer to go back.
-    async fn ways_back(&self, jobs: &[(VmPlan, rpc::Job)]) -> Vec<Point> {
-        let request = rpc::ListPointsRequest { vm: String::new(), with_ways_back: true };
-        let listing = self.world.ask(method!(OperatorClient::list_points), request).await;
-        let mut points = listing.expect("the coordinator runs").points;
+    async fn ways_back(&self, jobs: &[(VmPlan, api::Job)]) -> Vec<Point> {
+        let mut points = self.world.listed_points(true).await.expect("the coordinator runs");
 
         let offers = Vec::from_iter(jobs.iter().filter_map(|(_, job)| job.way_back.as_ref()));
         points.retain(|point| offers.iter().any(|offer| offer.point_id == point.point_id));
@@ -402,27 +398,32 @@ impl Staff {
         points.into_iter().map(|point| self.with_content(point)).collect()
     }
 
-    async fn confirm(&self, jobs: &[rpc::Job]) {
+    async fn confirm(&self, jobs: &[api::Job]) {
         let server = self.world.coordinators.leader(|_| true).expect("the coordinator runs");
         let job_ids = Vec::from_iter(jobs.iter().map(|job| job.job_id.clone()));
 
-        server.operator.confirm_restores(&job_ids).await.expect("it leads");
+        server
+            .operator
+            .confirm_restores(api::ConfirmedRestores { job_ids })
+            .await
+            .expect("it leads");
     }
 
     fn rollback_report(
         &self,
-        command: &rpc::RestoresRequest,
-        jobs: &[(VmPlan, rpc::Job)],
+        command: &RestoreCommand,
+        jobs: &[(VmPlan, api::Job)],
     ) -> RollbackReport {
-        let options = command.options.clone().unwrap_or_default();
         let mut points = BTreeMap::new();
 
         for (_, job) in jobs {
-            let Some(vm) = &job.restored_vm else { continue };
-            points.insert(id_of_key(vm), job.point_id.clone());
+            if job.restored_vm.is_empty() {
+                continue;
+            }
+            points.insert(job.restored_vm.clone(), job.point_id.clone());
 
             let compared_all = job.warnings.iter().any(|text| text.contains("was compared"));
-            let is_quick = options.quick && !compared_all;
+            let is_quick = command.is_quick && !compared_all;
             let state = if is_quick { "a quick rollback" } else { "a VM was rolled back" };
             self.world.recorder.reach(state);
         }
@@ -431,13 +432,14 @@ impl Staff {
         for vm in self.instances().iter().filter(|vm| !is_encrypted(vm.data)) {
             self.world.vms.cluster_facts().unsaved_attacks.remove(&vm.serial);
         }
-        if command.before_change && !command.group.is_empty() && !points.is_empty() {
+        if command.request.before_change && !command.request.group.is_empty() && !points.is_empty()
+        {
             self.world.recorder.reach("a group's attack was rolled back");
         }
-        RollbackReport { points, undoes_attack: command.before_change }
+        RollbackReport { points, undoes_attack: command.request.before_change }
     }
 
-    fn add_job_result(&self, job: &rpc::Job, is_new: bool, result: &mut RestoreResult) {
+    fn add_job_result(&self, job: &api::Job, is_new: bool, result: &mut RestoreResult) {
         let ending = ending(job);
         if ending == Ending::Completed {
             return;
@@ -460,14 +462,18 @@ impl Staff {
         }
     }
 
-    async fn start(&self, command: &rpc::RestoresRequest) -> Result<StartedCommand, Status> {
+    async fn start(&self, command: &RestoreCommand) -> Result<StartedCommand, Status> {
         let world = &self.world;
-        if let Some(mut request) = single_request(command) {
-            let question = rpc::RestoreRequest { skip_preview: true, ..request.clone() };
-            let plan = world.ask(method!(PlansClient::plan_restore), question).await?;
+        if let Some(mut request) = command.single_request() {
+            let plan = self.plan_one(command, request.clone(), true).await?;
             request.point_id = plan.point.unwrap_or_default().point_id;
 
-            let jobs = vec![world.ask(method!(OperatorClient::restore), request).await?];
+            let rollback = command.rollback(&request);
+            let started = world.ask(async move |it| match rollback {
+                Some(rollback) => it.roll_back(rollback).await,
+                None => it.restore(request).await,
+            });
+            let jobs = vec![started.await?.job];
             return Ok(StartedCommand {
                 new_jobs: jobs.clone(),
                 followed_jobs: jobs,
@@ -475,10 +481,15 @@ impl Staff {
             });
         }
 
-        let plan = world.ask(method!(RestoresClient::start_restores), command.clone()).await?;
+        let command = command.clone();
+        let answer = world.ask(async move |it| match command.bulk_rollback() {
+            Some(rollback) => it.start_rollbacks(rollback).await,
+            None => it.start_restores(command.request).await,
+        });
+        let plan = answer.await?.plan;
         let mut started = StartedCommand::default();
         for planned in plan.restores {
-            self.tell(format!("  {}: {}", planned.vm_name, planned.state));
+            self.tell(format!("  {}: {}", planned.vm_name, planned.state.as_str()));
             match planned.state.as_str() {
                 "blocked" => started.refusal = Some(planned.obstacles.join("; ")),
                 "started" => started.new_jobs.extend(planned.job.clone()),
@@ -489,9 +500,7 @@ impl Staff {
         Ok(started)
     }
 
-    pub(super) async fn job(&self, job_id: String) -> rpc::Job {
-        let request = rpc::ListJobsRequest { job_id, ..Default::default() };
-        let listing = self.world.ask(method!(OperatorClient::list_jobs), request).await;
-        listing.expect("the coordinator runs").jobs.pop().expect("the job is listed")
+    pub(super) async fn job(&self, job_id: String) -> api::Job {
+        self.world.ask(async move |it| it.show_job(&job_id)).await.expect("the job is listed").job
     }
 }

@@ -1,14 +1,13 @@
 //! `outrider standby`: failovers, and the ways to end them.
 
-use outrider_proto::rpc::standbys_client::StandbysClient;
-use outrider_proto::rpc::{self, StandbyOperation};
+use outrider_api as api;
+use outrider_proto::rpc::StandbyOperation;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::Staff;
 use super::calendar::PATIENCE;
 use super::clusters::data_of;
-use crate::world::rpc::method;
 use crate::world::vms::Side;
 use crate::year::oracle::{Switch, SwitchResult, VmNumber};
 
@@ -31,7 +30,7 @@ impl Consent {
     }
 }
 
-fn point_ids(standbys: Vec<rpc::Standby>) -> Vec<String> {
+fn point_ids(standbys: Vec<api::Standby>) -> Vec<String> {
     standbys.into_iter().map(|standby| standby.point_id).collect()
 }
 
@@ -40,9 +39,9 @@ impl Staff {
         let group = self.oracle.group(vm)?.to_owned();
         self.tell(format!("operator: standby enable {group} --to-host {host}"));
 
-        let policy = Some(rpc::StandbyPolicy { hosts: vec![host], ..Default::default() });
-        let request = rpc::GroupStandbyPolicy { group, policy };
-        let answer = self.world.ask(method!(StandbysClient::set_standby_policy), request).await;
+        let policy = Some(api::StandbyPolicy { hosts: vec![host], ..Default::default() });
+        let answer =
+            self.world.ask(async move |it| it.set_standby_policy(&group, policy).await).await;
         answer.map(drop).map_err(|refusal| self.tell(format!("  {}", refusal.message()))).ok()
     }
 
@@ -127,20 +126,14 @@ impl Staff {
         let argument = self.oracle.safe_argument(vm);
         self.tell(format!("operator: standby, {operation:?} of {argument}"));
 
-        let request = rpc::OperateStandbysRequest {
-            operation: operation.into(),
-            vms: vec![rpc::WantedStandby {
-                vm: argument,
-                point_id: consent.point_id.unwrap_or_default(),
-                ..Default::default()
-            }],
-            options: Some(rpc::StandbyOptions {
-                accept_loss: consent.accept_loss,
-                ..Default::default()
-            }),
+        let point_id = consent.point_id.unwrap_or_default();
+        let request = api::StandbyRequest {
+            operation,
+            vms: vec![api::WantedStandby { vm: argument, point_id, ..Default::default() }],
+            accept_loss: consent.accept_loss,
             ..Default::default()
         };
-        let begun = self.world.ask(method!(StandbysClient::operate_standbys), request).await?;
+        let begun = self.world.ask(async move |it| it.operate_standbys(request).await).await?;
         let progress = begun.standbys.into_iter().find_map(|standby| standby.progress);
         let id = progress.ok_or_else(|| Status::aborted("no operation has begun"))?.id;
 
@@ -158,9 +151,7 @@ impl Staff {
         Err(Status::deadline_exceeded("it does not end"))
     }
 
-    async fn standbys(&self) -> Vec<rpc::Standby> {
-        let request = rpc::ListStandbysRequest::default();
-        let listing = self.world.ask(method!(StandbysClient::list_standbys), request).await;
-        listing.expect("the coordinator runs").standbys
+    async fn standbys(&self) -> Vec<api::Standby> {
+        self.world.listed_standbys().await.expect("the coordinator runs")
     }
 }
