@@ -6,5 +6,6 @@ pub(crate) mod demo;
 pub(crate) mod disk;
 mod forged_lines;
 mod messages;
+mod refusals;
 mod support_bundle;
 mod windows_habits;

@@ -3,7 +3,7 @@
 use outrider_api::{Advice, ErrorAnswer, ErrorDetails};
 use outrider_proto::error_code::{self, BAD_REQUEST, MIXED_RELEASES};
 use outrider_proto::rpc::ErrorDetail;
-use outrider_proto::status::detailed;
+use outrider_proto::status::{detailed, status};
 use tonic::Status;
 
 const OWN_RELEASE: &str = env!("CARGO_PKG_VERSION");
@@ -21,34 +21,33 @@ impl Answer {
         (200..300).contains(&self.status)
     }
 
-    pub(crate) fn checked(self) -> Result<Self, Status> {
-        if self.is_success() { Ok(self) } else { Err(self.failure()) }
+    pub(crate) fn checked(self, has_coded_objections: bool) -> Result<Self, Status> {
+        if self.is_success() { Ok(self) } else { Err(self.failure(has_coded_objections)) }
     }
 
     /// The error that the body reports.
-    pub(crate) fn failure(&self) -> Status {
+    pub(crate) fn failure(&self, has_coded_objections: bool) -> Status {
         let ErrorDetails { message, hint, code, remedies, .. } =
             match serde_json::from_slice(&self.body) {
                 Ok(ErrorAnswer { error }) => error,
                 Err(error) => return self.unreadable(&error),
             };
 
-        Advice { text: message, remedies }.into_status(|message| self.refusal(message, hint, &code))
+        // An operation's own objection has no code, and its message has the advice.
+        let is_objection = code == BAD_REQUEST.code && hint.is_empty();
+
+        Advice { text: message, remedies }.into_status(|message| match self.status {
+            _ if !is_objection => self.refusal(message, hint, &code),
+            _ if has_coded_objections => status(&BAD_REQUEST, message),
+            404 => Status::not_found(message),
+            409 => Status::failed_precondition(message),
+            _ => Status::invalid_argument(message),
+        })
     }
 
     fn refusal(&self, message: String, hint: String, code: &str) -> Status {
-        if code == BAD_REQUEST.code {
-            // An operation's own objection has no code, and its message has the advice.
-            if hint.is_empty() {
-                return match self.status {
-                    404 => Status::not_found(message),
-                    409 => Status::failed_precondition(message),
-                    _ => Status::invalid_argument(message),
-                };
-            }
-            if self.is_of_other_release() {
-                return self.mixed_releases(&format!("has refused the request: {message}"));
-            }
+        if code == BAD_REQUEST.code && self.is_of_other_release() {
+            return self.mixed_releases(&format!("has refused the request: {message}"));
         }
 
         match error_code::find(code) {
@@ -100,7 +99,7 @@ mod tests {
         let body = json!({"error": {"message": "no", "hint": hint, "code": code}});
         let release = release.map(str::to_owned);
 
-        Answer { status, release, body: body.to_string().into() }.failure()
+        Answer { status, release, body: body.to_string().into() }.failure(false)
     }
 
     #[test]
@@ -117,7 +116,7 @@ mod tests {
             json!({"message": "no", "hint": "", "code": "OUT-C-0065", "remedies": remedies});
         let body = json!({ "error": error }).to_string().into();
 
-        let failure = Answer { status: 409, release: None, body }.failure();
+        let failure = Answer { status: 409, release: None, body }.failure(false);
         assert_eq!(Advice::from(&failure).remedies, [outrider_api::Remedy::ConfirmClock]);
     }
 
@@ -127,6 +126,15 @@ mod tests {
 
         assert_eq!((objection.code(), objection.message()), (Code::FailedPrecondition, "no"));
         assert_eq!(detail(&objection), None);
+    }
+
+    #[test]
+    fn a_call_with_coded_objections_gives_them_the_general_code() {
+        let body = json!({"error": {"message": "no", "hint": "", "code": BAD_REQUEST.code}});
+        let answer = Answer { status: 404, release: None, body: body.to_string().into() };
+
+        let detail = detail(&answer.failure(true)).unwrap();
+        assert_eq!([detail.message, detail.code], ["no", BAD_REQUEST.code]);
     }
 
     #[test]

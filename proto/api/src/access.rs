@@ -46,17 +46,18 @@ calls! {
     /// API tokens
     list_tokens: GET "/tokens" () -> ApiTokenList, Admin;
     /// create an API token; only this answer shows it
-    create_token: POST "/tokens" (NewApiToken) -> CreatedApiToken, Admin,
+    create_token: POST "/tokens" (NewApiToken) -> CreatedApiToken, Admin, coded_objections,
         example(r#"{"name": "grafana", "role": "viewer", "valid_days": 90}"#);
     /// remove an API token with the tokens that were created through it
-    remove_token: DELETE "/tokens/{token}" (RemoveAccessRequest) -> AccessWithdrawal, Admin;
+    remove_token: DELETE "/tokens/{token}" (RemoveAccessRequest) -> AccessWithdrawal, Admin,
+        coded_objections;
 }
 
 calls! {
     audit_calls;
 
     /// who did what, newest first; as CSV all entries, oldest first
-    list: GET "/audit" (AuditQuery) -> AuditLog, Auditor;
+    list: GET "/audit" (AuditQuery) -> AuditLog, Auditor, coded_objections;
 }
 
 #[derive(Debug, Clone, Serialize, ToSchema)]

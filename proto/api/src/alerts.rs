@@ -15,19 +15,21 @@ calls! {
 
     /// acknowledge an alarm until it ends, or undo that
     acknowledge: POST "/alarms/acknowledge" (AcknowledgeRequest) -> Alarm, Operator, unscoped,
+        coded_objections,
         example(r#"{"code": "host-down", "object": "host/hv3", "note": "new disk on Monday"}"#);
     /// the receivers of alerts
     receivers: GET "/alerts" () -> AlertReceivers, Admin;
     /// add or replace a mail server or a webhook
     set_receiver: POST "/alerts/receivers" (SetReceiverRequest) -> StoredAlertReceiver, Admin,
+        coded_objections,
         example(concat!(
             r#"{"name": "chat", "settings": {"webhook": "teams"}, "secrets": {"url": "#,
             r#""https://chat.example.com/abc"}}"#,
         ));
     /// remove a receiver
-    remove_receiver: DELETE "/alerts/receivers/{receiver}" () -> Empty, Admin;
+    remove_receiver: DELETE "/alerts/receivers/{receiver}" () -> Empty, Admin, coded_objections;
     /// send a test message to one receiver, or to each
-    test: POST "/alerts/test" (AlertTestRequest) -> AlertTest, Admin;
+    test: POST "/alerts/test" (AlertTestRequest) -> AlertTest, Admin, coded_objections;
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]

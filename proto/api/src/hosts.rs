@@ -14,7 +14,7 @@ calls! {
     orphans: GET "/orphans" (OrphanQuery) -> OrphanList, Viewer, unscoped, leader_only;
     /// delete the disks that a failed restore has kept
     discard_disks: DELETE "/orphans/kept-disks/{job}" () -> DiscardedDisks, RestoreOperator,
-        unscoped, leader_only;
+        unscoped, leader_only, coded_objections;
     /// set the bandwidth and job limits of a host
     limit: POST "/hosts/{host}/limit" (LimitHostRequest) -> HostAnswer, Admin, idempotent,
         example(r#"{"backup_limit": 52428800}"#);

@@ -14,12 +14,13 @@ calls! {
     report_calls;
 
     /// policies, gaps, copies, restores and changes in a period or a past month
-    protection: GET "/report" (ReportQuery) -> ProtectionReport, Viewer,
+    protection: GET "/report" (ReportQuery) -> ProtectionReport, Viewer, coded_objections,
         example("days=90&format=csv");
     /// how many VMs were protected over time, and the ages of their newest recovery points
     trends: GET "/trends" () -> ProtectionTrends, Viewer, cached;
     /// backups of a VM, a group or all VMs: by day, by month, and in total
-    statistics: GET "/statistics" (StatisticsQuery) -> StatisticsAnswer, Viewer, cached;
+    statistics: GET "/statistics" (StatisticsQuery) -> StatisticsAnswer, Viewer, cached,
+        coded_objections;
     /// the signed report on verifications and measured restore times
     verification: GET "/verification-report" (VerificationReportQuery) -> SignedReport, Viewer,
         unscoped, leader_only;

@@ -10,12 +10,13 @@ calls! {
     run_calls;
 
     /// the runs of groups, newest first
-    list: GET "/runs" (RunQuery) -> RunPage, Viewer, cached, example("group=nightly&days=7");
+    list: GET "/runs" (RunQuery) -> RunPage, Viewer, cached, coded_objections,
+        example("group=nightly&days=7");
     /// the runs of the last 24 hours, and the results of each of the last 14 days
     summary: GET "/runs/summary" (RunSummaryQuery) -> RunSummary, Viewer, cached,
         example("zone=Europe/Berlin");
     /// one run with its backups, worst first
-    show: GET "/runs/{run}" (RunDetailsQuery) -> RunDetails, Viewer;
+    show: GET "/runs/{run}" (RunDetailsQuery) -> RunDetails, Viewer, coded_objections;
 }
 
 /// The backups that a group's schedule, or one request for the whole group, has started.

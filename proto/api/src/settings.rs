@@ -24,9 +24,10 @@ calls! {
     settings_calls;
 
     /// the settings of the fabric, without secrets
-    export: GET "/settings" () -> FabricSettings, Admin;
+    export: GET "/settings" () -> FabricSettings, Admin, coded_objections;
     /// apply settings; creates and changes what differs from such a document, of up to 4 MiB
     apply: POST "/settings" (ApplySettingsRequest) -> AppliedSettings, Admin, waits(MAX_APPLY_TIME),
+        coded_objections,
         example(concat!(
             r#"{"settings": {"groups": [{"name": "nightly", "settings": {"keep": {"daily": "#,
             r#"30}}}]}, "dry_run": true}"#,

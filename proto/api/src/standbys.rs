@@ -21,7 +21,8 @@ calls! {
         example(r#"{"operation": "test", "group": "nightly"}"#);
     /// what an operation would do; changes nothing
     plan: POST "/standbys/plan" (StandbyRequest) -> StandbyPlans, RestoreOperator, unscoped,
-        unaudited, idempotent, example(r#"{"operation": "planned_failover", "group": "nightly"}"#);
+        unaudited, idempotent, coded_objections,
+        example(r#"{"operation": "planned_failover", "group": "nightly"}"#);
     /// set the standby policy of a group
     enable: POST "/groups/{group}/standby" (StandbyPolicy) -> StandbyList, Admin, idempotent,
         example(r#"{"hosts": ["dr1"], "switches": {"*": "DR"}}"#);

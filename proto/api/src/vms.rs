@@ -39,7 +39,7 @@ calls! {
     inherit: POST "/vms/{vm}/inherit" (InheritRequest) -> InheritedHistory, Admin;
     /// what a VM would get if it continued the history of another one; changes nothing
     preview_inheritance: POST "/vms/{vm}/inherit/preview" (InheritRequest) -> InheritancePreview,
-        Admin, unaudited, idempotent;
+        Admin, unaudited, idempotent, coded_objections;
     /// leave a disk out of a VM's backups
     exclude_disk: POST "/vms/{vm}/exclude-disk" (DiskChoice) -> VmAnswer, Admin, idempotent,
         example(r#"{"disk": "2"}"#);

@@ -420,7 +420,7 @@ async fn pause(
     paused: bool,
     json: bool,
 ) -> Result<(), CommandError> {
-    let call = api::group_calls::pause().of(not_empty(group)?);
+    let call = api::group_calls::pause().of(group);
     let saved = connection.open()?.call(call, &api::PauseRequest { paused }).await?;
 
     shown::saved(&saved, json);
@@ -443,12 +443,13 @@ async fn known(operator: &Operator, group: &str) -> Result<api::GroupWithRetenti
     groups.into_iter().find(|known| is_wanted(&known.group)).ok_or_else(|| unknown(group))
 }
 
-/// An empty name would stand for another call, or for a new group.
+/// In a request, an empty name would stand for a new group or for none.
 fn not_empty(group: &str) -> Result<&str, CommandError> {
     if group.is_empty() { Err(unknown(group)) } else { Ok(group) }
 }
 
 fn unknown(group: &str) -> CommandError {
     CommandError::refused(format!("no protection group {group:?} is known"))
+        .hint("list the groups with `outrider group list`")
         .with_code(outrider_proto::error_code::UNKNOWN_GROUP.code)
 }

@@ -11,7 +11,6 @@ mod stats;
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use clap::builder::NonEmptyStringValueParser;
 use outrider_cli_data::verify_storage as verify;
 use outrider_setup::config::ProcessRole;
 use outrider_terminal::CommandResult;
@@ -48,7 +47,6 @@ pub(crate) enum StorageCommand {
     /// If the disk is only not mounted, mount it instead
     AcceptEmpty {
         /// The storage node
-        #[arg(value_parser = NonEmptyStringValueParser::new())]
         node: String,
         #[command(flatten)]
         connection: Connection,

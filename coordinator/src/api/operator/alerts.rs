@@ -8,6 +8,7 @@ use tonic::Status;
 
 use super::refusals::named;
 use super::{OperatorService, names};
+use crate::access::actor;
 use crate::alarms::notify::receiver::{self, Receiver};
 use crate::alarms::notify::{self, stored};
 use crate::config::{AlertsConfig, ProxyConfig};
@@ -33,7 +34,7 @@ impl OperatorService {
         &self,
         request: api::AcknowledgeRequest,
     ) -> Result<api::Alarm, Status> {
-        let by = self.caller.name.clone();
+        let by = actor::name();
         let api::AcknowledgeRequest { code, object, note, undo } = request;
         if note.chars().count() > MAX_NOTE_CHARACTERS {
             let text = format!("a note has at most {MAX_NOTE_CHARACTERS} characters");
@@ -79,7 +80,7 @@ impl OperatorService {
         mut request: api::SetReceiverRequest,
     ) -> Result<api::StoredAlertReceiver, Status> {
         spellings::convert_delivery(&mut request.settings.delivery);
-        let changed_by = self.caller.name.clone();
+        let changed_by = actor::name();
         let secrets = self.check_alert_receiver(request.clone())?;
         let api::SetReceiverRequest { name, settings, .. } = request;
         let (secrets, changed_ms) =

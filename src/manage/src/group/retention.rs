@@ -130,7 +130,7 @@ pub(crate) async fn run(command: Command, json: bool) -> CommandResult {
             changed(&operator.call(call, &changes).await?, json);
         }
         Command::Accept { group, vm, connection } => {
-            let call = api::retention_calls::accept().of(not_empty(&group)?);
+            let call = api::retention_calls::accept().of(&group);
             let request = api::AcceptRetentionRequest { vm: vm.unwrap_or_default() };
             changed(&connection.open()?.call(call, &request).await?, json);
         }

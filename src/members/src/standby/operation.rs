@@ -8,12 +8,10 @@ use clap::{ArgGroup, Args};
 use outrider_api as api;
 use outrider_client::Operator;
 use outrider_client::standbys::{result_of, step_of};
-use outrider_proto::error_code::BAD_REQUEST;
 use outrider_proto::ids::JobId;
 use outrider_proto::rpc::{self, StandbyOperation};
 use outrider_settings::restore::switches::switch_choice;
-use outrider_terminal::{CommandError, CommandResult, Exit, duration, output};
-use tonic::{Code, Status};
+use outrider_terminal::{CommandResult, Exit, duration, output};
 
 use super::policy::switch_map;
 use crate::connect::Connection;
@@ -88,7 +86,8 @@ pub(crate) struct FailbackArgs {
     #[arg(long, value_name = "HOST")]
     to_host: Option<String>,
     /// On that host, use the switch NEW instead of OLD
-    #[arg(long = "switch", value_name = "OLD=NEW", value_parser = switch_choice, requires = "to_host")]
+    #[arg(long = "switch", value_name = "OLD=NEW", value_parser = switch_choice)]
+    #[arg(requires = "to_host")]
     switches: Vec<(String, String)>,
     /// If some VMs cannot fail back, move the others anyway
     #[arg(long)]
@@ -314,8 +313,7 @@ async fn show_plans(
     json: bool,
 ) -> CommandResult {
     let operation = request.operation;
-    let answer = operator.call(api::standby_calls::plan(), request).await;
-    let answer = answer.map_err(refusal_of_plan)?;
+    let answer = operator.call(api::standby_calls::plan(), request).await?;
 
     let ok = answer.plans.iter().all(|it| it.is_possible);
     if json {
@@ -334,15 +332,6 @@ async fn show_plans(
         );
     }
     Ok(if ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-/// An objection to a plan counts as a refusal, also if it has no code of its own.
-fn refusal_of_plan(status: Status) -> CommandError {
-    let is_objection =
-        matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition | Code::NotFound);
-    let error = CommandError::from(status);
-
-    if is_objection && error.code().is_none() { error.with_code(BAD_REQUEST.code) } else { error }
 }
 
 fn outcome(standby: &api::Standby, id: &str) -> String {

@@ -3,7 +3,6 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use outrider_api as api;
 use outrider_client::Operator;
@@ -48,7 +47,6 @@ pub(crate) struct ReplicaOptions {
 #[derive(Debug, Args)]
 pub(crate) struct Drain {
     /// The storage node
-    #[arg(value_parser = NonEmptyStringValueParser::new())]
     node: String,
     /// Cancel the drain; the storage node keeps its replicas
     #[arg(long, conflicts_with = "wait")]
@@ -65,7 +63,6 @@ pub(crate) struct Drain {
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
     /// The storage node
-    #[arg(value_parser = NonEmptyStringValueParser::new())]
     node: String,
     /// Its machine is gone for good: its replicas are rebuilt from the others
     #[arg(long)]
@@ -80,7 +77,6 @@ pub(crate) struct Remove {
 #[derive(Debug, Args)]
 pub(crate) struct Replace {
     /// The storage node to drain
-    #[arg(value_parser = NonEmptyStringValueParser::new())]
     old: String,
     /// The one that takes its place; it has joined and holds no replicas yet
     new: String,
@@ -93,7 +89,6 @@ pub(crate) struct Replace {
 #[derive(Debug, Args)]
 pub(crate) struct SetCapacity {
     /// The storage node
-    #[arg(value_parser = NonEmptyStringValueParser::new())]
     node: String,
     /// Its share of all replicas follows from it, for example "8 TiB"
     #[arg(value_parser = outrider_proto::quantity::size)]
@@ -105,7 +100,6 @@ pub(crate) struct SetCapacity {
 #[derive(Debug, Args)]
 pub(crate) struct SetZone {
     /// The storage node
-    #[arg(value_parser = NonEmptyStringValueParser::new())]
     node: String,
     /// The failure domain: a rack, a room, a site
     zone: String,
