@@ -15,6 +15,7 @@ mod restore;
 mod rollback;
 pub mod statistics;
 pub mod takeover;
+mod timeline;
 mod transitions;
 mod undo;
 mod way_back;
@@ -315,10 +316,10 @@ impl Jobs {
     }
 
     /// The jobs of some VMs, for reading.
-    pub(crate) fn only(&self, wanted: impl Fn(&VmKey) -> bool) -> Self {
-        let mut only =
-            Self { all: self.all.only(&wanted), outcomes: OrdMap::new(), ..self.clone() };
-        only.active.retain(|vm, _| wanted(vm));
+    pub(crate) fn only(&self, vms: &BTreeSet<&VmKey>) -> Self {
+        let all = self.all.only(vms, self.unfinished());
+        let mut only = Self { all, outcomes: OrdMap::new(), ..self.clone() };
+        only.active.retain(|vm, _| vms.contains(vm));
         only.unfinished.retain(|id| only.all.get(*id).is_some());
         only.open.retain(|(id, _)| only.all.get(*id).is_some());
         only
@@ -353,10 +354,17 @@ impl Jobs {
         self.all.values()
     }
 
-    /// All jobs in the order of their creation. The first ones from either end cost no more in a
-    /// large fabric.
+    /// All jobs in the order of their creation.
     pub fn in_order(&self) -> impl DoubleEndedIterator<Item = &Job> {
         self.all.in_order()
+    }
+
+    /// The jobs of these VMs, or all. Those that are not taken cost nothing.
+    pub fn newest_first<'j>(
+        &'j self,
+        vms: Option<&BTreeSet<VmKey>>,
+    ) -> impl Iterator<Item = &'j Job> + use<'j> {
+        self.all.newest_first(vms)
     }
 
     /// All jobs that are pending or leased.

@@ -5,6 +5,7 @@
 
 mod backlog;
 pub mod bandwidth;
+mod catalogue;
 mod change;
 mod coverage;
 mod evidence;
@@ -29,6 +30,7 @@ use outrider_settings::target::CopySelection;
 use serde::{Deserialize, Serialize};
 
 pub use self::backlog::UnqueuedPoints;
+pub use self::catalogue::CopyCatalogue;
 pub use self::change::{CopyUpdate, OffsiteChange, OffsiteRefusal, TargetChange};
 pub use self::coverage::StoppedCopy;
 pub use self::evidence::{LaterSettings, TargetEvidence};
@@ -108,7 +110,7 @@ pub struct TargetSettings {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Repository {
-    pub copies: OrdMap<PointId, OffsiteCopy>,
+    pub copies: CopyCatalogue,
     /// Expired runs of WAL files that only their locks keep on the target.
     #[serde(skip_serializing_if = "OrdSet::is_empty")]
     pub superseded: OrdSet<PointId>,

@@ -162,6 +162,9 @@ pub struct TargetJob {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Retrieval {
     pub point_id: String,
+    /// The id of its VM. Empty if the target no longer has the point.
+    #[serde(default)]
+    pub vm: String,
     pub vm_name: String,
     /// `running`, `done` or `failed`.
     pub state: String,

@@ -266,7 +266,7 @@ fn copies_that_the_state_lacks_are_listed_and_never_expire() {
     offsite
         .targets
         .values_mut()
-        .for_each(|t| t.repositories.values_mut().for_each(|r| r.copies.clear()));
+        .for_each(|t| t.repositories.values_mut().for_each(|r| r.copies = Default::default()));
     let (job, expired) = s.maintain();
     s.end(&job, &points, Default::default());
     let [] = s.round();

@@ -31,18 +31,6 @@ impl OperatorService {
         let overview = self.leader.protection();
         VisibleState { state: scope().visible(self.read(State::clone)), overview }
     }
-
-    /// Like [`Self::visible_state`], but the targets still have the copies of all VMs, because it
-    /// takes a walk through all of them to leave some out. Only look up those of visible points.
-    pub fn visible_inventory(&self) -> VisibleState {
-        let overview = self.leader.protection();
-        let mut whole = self.read(State::clone);
-        let targets = std::mem::take(&mut whole.offsite.targets);
-
-        let mut state = scope().visible(whole);
-        state.offsite.targets = targets;
-        VisibleState { state, overview }
-    }
 }
 
 impl VisibleState {

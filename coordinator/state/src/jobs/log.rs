@@ -3,12 +3,15 @@
 //! No decision reads it. The leader drives the jobs of storage nodes from its memory, and records them
 //! here for operators.
 
-use std::collections::BTreeMap;
+mod ended;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::{OrdMap, Vector};
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
+use self::ended::EndedJobs;
 use super::JobEnd;
 use crate::Outcome;
 
@@ -24,8 +27,7 @@ pub struct JobLog {
     /// The keys of `steps`, oldest first.
     logged: Vector<JobId>,
     running: BTreeMap<JobId, StorageJob>,
-    /// In the order of their ends.
-    ended: Vector<StorageJob>,
+    ended: EndedJobs,
 }
 
 /// A phase of an attempt, or a wait within it. It lasts until the next step or the attempt's end.
@@ -116,6 +118,25 @@ impl JobLog {
         self.running.values().chain(self.ended.iter().rev())
     }
 
+    /// The jobs of storage nodes that concern these VMs, or all. The one that has started last comes
+    /// first. Ended ones that are not taken cost nothing.
+    pub fn newest_first<'l>(
+        &'l self,
+        vms: Option<&BTreeSet<VmKey>>,
+    ) -> impl Iterator<Item = &'l StorageJob> + use<'l> {
+        let is_wanted = |job: &&StorageJob| {
+            vms.is_none_or(|vms| job.vm.as_ref().is_some_and(|vm| vms.contains(vm)))
+        };
+        let mut running = Vec::from_iter(self.running.values().filter(is_wanted));
+        running.sort_by_key(|job| job.started_ms);
+        let mut ended = self.ended.newest_first(vms).peekable();
+
+        std::iter::from_fn(move || {
+            let started_ms = ended.peek().map(|job| job.started_ms);
+            running.pop_if(|job| Some(job.started_ms) >= started_ms).or_else(|| ended.next())
+        })
+    }
+
     pub fn storage_job(&self, id: JobId) -> Option<&StorageJob> {
         self.storage_jobs().find(|job| job.id == id)
     }
@@ -139,28 +160,19 @@ impl JobLog {
                 continue;
             }
             self.running.remove(&job.id);
-            self.ended.push_back(job);
-            if self.ended.len() > MAX_STORAGE_JOBS {
-                self.ended.pop_front();
-            }
+            self.ended.push(job);
+            self.ended.limit(MAX_STORAGE_JOBS);
         }
         Outcome::Done
     }
 
     pub(crate) fn prune(&mut self, ended_until_ms: u64) {
-        while self
-            .ended
-            .front()
-            .and_then(|job| job.end)
-            .is_some_and(|(_, at_ms)| at_ms <= ended_until_ms)
-        {
-            self.ended.pop_front();
-        }
+        self.ended.prune(ended_until_ms);
     }
 
     /// The jobs of storage nodes that concern these VMs.
-    pub(crate) fn only(&self, is_shown: impl Fn(&VmKey) -> bool) -> Self {
-        let is_shown = |job: &&StorageJob| job.vm.as_ref().is_some_and(&is_shown);
+    pub(crate) fn only(&self, vms: &BTreeSet<&VmKey>) -> Self {
+        let is_shown = |job: &&StorageJob| job.vm.as_ref().is_some_and(|vm| vms.contains(vm));
         Self {
             running: self
                 .running
@@ -168,7 +180,7 @@ impl JobLog {
                 .filter(is_shown)
                 .map(|job| (job.id, job.clone()))
                 .collect(),
-            ended: self.ended.iter().filter(is_shown).cloned().collect(),
+            ended: self.ended.only(vms),
             ..Self::default()
         }
     }

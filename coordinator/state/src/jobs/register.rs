@@ -1,66 +1,84 @@
 //! All jobs by id, and how the last backup of each VM ended.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use imbl::{OrdMap, OrdSet};
 use outrider_proto::ids::{JobId, VmKey};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::queue::JobQueue;
+use super::timeline::{Position, Timeline};
 use super::{Job, JobEnd, JobStage, Work};
 
 /// The stored jobs. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct JobRegister {
+    /// An excerpt shares that of the whole register, and only the jobs in `by_creation` count.
     by_id: OrdMap<JobId, Arc<Job>>,
-    /// Oldest first. Not stored, but rebuilt from the jobs.
-    by_creation: OrdSet<CreationKey>,
+    /// Not stored, but rebuilt from the jobs.
+    by_creation: Timeline,
     /// The last backup of each VM that completed or failed. Not stored, but rebuilt from the jobs.
     last: OrdMap<VmKey, JobId>,
     pub(super) queue: JobQueue,
 }
 
 /// The time orders only the jobs that were stored without a number.
-type CreationKey = (u64, u64, JobId);
-
-fn creation_key(job: &Job) -> CreationKey {
+fn creation_key(job: &Job) -> Position {
     (job.number, job.created_ms, job.id)
 }
 
 impl JobRegister {
     pub(super) fn get(&self, id: JobId) -> Option<&Job> {
-        self.by_id.get(&id).map(Arc::as_ref)
+        self.by_id.get(&id).map(Arc::as_ref).filter(|job| !self.by_creation.hides(&job.vm))
     }
 
-    /// The job's number and its time of creation change only by [`Self::insert`].
+    /// The job's VM, its number and its time of creation change only by [`Self::insert`].
     pub(super) fn get_mut(&mut self, id: JobId) -> Option<&mut Job> {
         self.by_id.get_mut(&id).map(Arc::make_mut)
     }
 
     /// All jobs, ordered by id.
     pub(super) fn values(&self) -> impl Iterator<Item = &Job> {
-        self.by_id.values().map(Arc::as_ref)
+        let mut excerpt = Vec::new();
+        if self.by_creation.is_excerpt() {
+            excerpt.extend(self.in_order());
+            excerpt.sort_unstable_by_key(|job| job.id);
+        }
+
+        let whole = (!self.by_creation.is_excerpt()).then(|| self.by_id.values());
+        whole.into_iter().flatten().map(Arc::as_ref).chain(excerpt)
     }
 
     /// All jobs, oldest first.
     pub(super) fn in_order(&self) -> impl DoubleEndedIterator<Item = &Job> {
-        self.by_creation.iter().filter_map(|(.., id)| self.get(*id))
+        self.by_creation.oldest_first().filter_map(|(.., id)| self.by_id.get(id)).map(Arc::as_ref)
+    }
+
+    pub(super) fn newest_first<'r>(
+        &'r self,
+        vms: Option<&BTreeSet<VmKey>>,
+    ) -> impl Iterator<Item = &'r Job> + use<'r> {
+        self.by_creation
+            .newest_first(vms)
+            .filter_map(|(.., id)| self.by_id.get(id))
+            .map(Arc::as_ref)
     }
 
     pub(super) fn insert(&mut self, job: Job) {
-        let key = creation_key(&job);
         self.queue.update(&job);
 
-        if let Some(replaced) = self.by_id.insert(job.id, Arc::new(job)) {
-            self.by_creation.remove(&creation_key(&replaced));
+        if let Some(replaced) = self.by_id.get(&job.id) {
+            self.by_creation.remove(Some(&replaced.vm), &creation_key(replaced));
         }
-        self.by_creation.insert(key);
+        self.by_creation.insert(Some(&job.vm), creation_key(&job));
+        self.by_id.insert(job.id, Arc::new(job));
     }
 
     pub(super) fn remove(&mut self, id: JobId) -> Option<Arc<Job>> {
         let job = self.by_id.remove(&id)?;
-        self.by_creation.remove(&creation_key(&job));
+        self.by_creation.remove(Some(&job.vm), &creation_key(&job));
         if self.last.get(&job.vm) == Some(&id) {
             self.last.remove(&job.vm);
         }
@@ -87,15 +105,18 @@ impl JobRegister {
         ids.filter_map(|id| self.get(id)).filter(|job| job.has_ended()).collect()
     }
 
-    /// The jobs of some VMs, shared with this register.
-    pub(super) fn only(&self, wanted: impl Fn(&VmKey) -> bool) -> Self {
-        let jobs = Vec::from_iter(self.by_id.values().filter(|job| wanted(&job.vm)));
-        let last = self.last.iter().filter(|(vm, _)| wanted(vm));
+    /// The jobs of some VMs, shared with this register. Its ended jobs cost nothing.
+    pub(super) fn only<'r>(
+        &self,
+        vms: &BTreeSet<&VmKey>,
+        unfinished: impl Iterator<Item = &'r Job>,
+    ) -> Self {
+        let last = vms.iter().filter_map(|vm| self.last.get_key_value(*vm));
         Self {
-            queue: JobQueue::of(self.values().filter(|job| !job.has_ended() && wanted(&job.vm))),
-            by_creation: jobs.iter().map(|job| creation_key(job)).collect(),
-            by_id: jobs.into_iter().map(|job| (job.id, Arc::clone(job))).collect(),
+            by_id: self.by_id.clone(),
+            by_creation: self.by_creation.only(vms),
             last: last.map(|(vm, id)| (vm.clone(), *id)).collect(),
+            queue: JobQueue::of(unfinished.filter(|job| vms.contains(&job.vm))),
         }
     }
 
@@ -122,6 +143,9 @@ fn backup_end(job: &Job) -> Option<u64> {
 
 impl PartialEq for JobRegister {
     fn eq(&self, other: &Self) -> bool {
+        if self.by_creation.is_excerpt() || other.by_creation.is_excerpt() {
+            return self.values().eq(other.values());
+        }
         self.by_id == other.by_id
     }
 }
@@ -129,6 +153,9 @@ impl PartialEq for JobRegister {
 /// Serialized as a map from ids to jobs.
 impl Serialize for JobRegister {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.by_creation.is_excerpt() {
+            return serializer.collect_map(self.values().map(|job| (job.id, job)));
+        }
         self.by_id.serialize(serializer)
     }
 }
@@ -144,7 +171,10 @@ impl<'de> Deserialize<'de> for JobRegister {
         ended.sort_unstable();
         let last = ended.into_iter().map(|(_, _, id, vm)| (vm.clone(), id)).collect();
         let queue = JobQueue::of(by_id.values().map(Arc::as_ref));
-        let by_creation = by_id.values().map(|job| creation_key(job)).collect();
+        let mut by_creation = Timeline::default();
+        for job in by_id.values() {
+            by_creation.insert(Some(&job.vm), creation_key(job));
+        }
 
         Ok(Self { by_id, by_creation, last, queue })
     }
@@ -171,5 +201,17 @@ mod tests {
         let [first, second, third, fourth, fifth] = created;
         world.state.jobs.forget_number(fourth);
         assert_eq!(order(&world.state), [fourth, first, second, third, fifth]);
+    }
+
+    #[test]
+    fn an_excerpt_does_not_find_the_job_of_another_vm_by_its_id() {
+        let mut world = World::new();
+        let [own_vm, other_vm] = [1, 2].map(|number| world.vm(number, "hv1"));
+        let [own, other] = [&own_vm, &other_vm].map(|vm| world.leased(vm, "hv1").0);
+
+        let excerpt = world.state.jobs.only(&[&own_vm].into());
+        assert_eq!([own, other].map(|id| excerpt.get(id).is_some()), [true, false]);
+        assert!(excerpt.iter().map(|job| job.id).eq([own]));
+        assert_eq!(excerpt.newest_first(Some(&[other_vm].into())).count(), 0);
     }
 }

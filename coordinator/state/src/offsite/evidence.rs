@@ -73,10 +73,10 @@ impl State {
 
         for target in self.offsite.targets.values_mut() {
             for repository in target.repositories.values_mut() {
-                if let Some(copy) = repository.copies.get_mut(&id) {
+                repository.copies.edit(&id, |copy| {
                     copy.policies.clear();
                     copy.deleted = false;
-                }
+                });
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{OffsiteCopy, OffsiteState, Target};
+use super::{OffsiteState, Target};
 use crate::State;
 use crate::replay::OldRule;
 
@@ -31,9 +31,9 @@ impl State {
         }
         // Each state has numbered its own commits.
         for repository in other.targets.values_mut().flat_map(|t| t.repositories.values_mut()) {
-            let copies = std::mem::take(&mut repository.copies).into_iter();
-            repository.copies =
-                copies.map(|(id, copy)| (id, OffsiteCopy { commit_number: 0, ..copy })).collect();
+            for id in Vec::from_iter(repository.copies.keys().copied()) {
+                repository.copies.edit(&id, |copy| copy.commit_number = 0);
+            }
         }
         for (id, theirs) in std::mem::take(&mut other.histories) {
             self.offsite.histories.entry(id).or_insert_with(|| theirs.clone()).merge(theirs);
@@ -76,10 +76,10 @@ impl Target {
         for (identity, repository) in &mut self.repositories {
             for (id, their_copy) in theirs.repositories.get(identity).iter().flat_map(|r| &r.copies)
             {
-                let Some(copy) = repository.copies.get_mut(id) else { continue };
+                let Some(copy) = repository.copies.get(id) else { continue };
                 let policies = &their_copy.policies;
                 if !shares_policies || policies.is_empty() || !policies.is_subset(&copy.policies) {
-                    copy.policies.clear();
+                    repository.copies.edit(id, |copy| copy.policies.clear());
                 }
             }
         }

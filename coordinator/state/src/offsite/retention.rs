@@ -34,9 +34,9 @@ impl State {
             if let Some(stream) = vm.base_backups() {
                 let superseded = self.superseded_copies(repository, vm);
                 history.retain(|(id, _)| !superseded.contains(id));
-                let bases = repository.copies.values().filter(|copy| copy.vm == stream);
+                let bases = repository.copies.of(&stream);
                 let since_ms = bases
-                    .map(|copy| copy.taken_ms.saturating_sub(WAL_MARGIN_MS))
+                    .map(|(_, copy)| copy.taken_ms.saturating_sub(WAL_MARGIN_MS))
                     .min()
                     .unwrap_or(0);
                 let is_needed =
@@ -121,9 +121,8 @@ impl State {
             }
         }
 
-        let deciding = repository.copies.iter().filter(|(_, copy)| deciding_vms.contains(&copy.vm));
-        let copies = deciding.map(|(id, copy)| (*id, copy.clone())).collect();
-        let part = Repository { copies, ..repository.clone() };
+        let part =
+            Repository { copies: repository.copies.only(&deciding_vms), ..repository.clone() };
 
         let mut expired = self.expired_copies(target, &part, |_| true);
         expired.retain(|id| vms.contains(&part.copies[id].vm));

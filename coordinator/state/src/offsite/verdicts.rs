@@ -167,7 +167,6 @@ impl State {
         let lineages = self.missing_lineages(repository);
         let with_failing_check = self.changes.failures.keys().flat_map(|vm| self.points.of(vm));
         let discarded_points = self.rolled_back_points();
-        let with_warning = repository.copies.iter().filter(|(_, copy)| copy.has_change_warning);
         let ids: BTreeSet<_> = match self.incidents.is_empty() {
             true => (repository
                 .notes
@@ -177,7 +176,7 @@ impl State {
                 .chain(lineages.keys()))
             .chain(self.offsite.suspects.keys().chain(self.comparisons.marked.keys()))
             .chain(self.held_points())
-            .chain(with_warning.map(|(id, _)| id))
+            .chain(repository.copies.with_change_warning())
             .chain(with_failing_check.map(|point| &point.id))
             .chain(self.test_restores.values().map(|test| &test.point))
             .chain(&discarded_points)

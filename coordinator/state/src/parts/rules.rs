@@ -189,11 +189,11 @@ pub(crate) mod excerpt {
     }
 
     pub(crate) fn jobs(all: &Jobs, scope: &Scope<'_>) -> Jobs {
-        all.only(|vm| scope.vms.contains(vm))
+        all.only(&scope.vms)
     }
 
     pub(crate) fn job_log(all: &JobLog, scope: &Scope<'_>) -> JobLog {
-        all.only(|vm| scope.vms.contains(vm))
+        all.only(&scope.vms)
     }
 
     pub(crate) fn points(all: &PointCatalogue, scope: &Scope<'_>) -> PointCatalogue {
@@ -205,8 +205,7 @@ pub(crate) mod excerpt {
     pub(crate) fn copies(targets: &Targets, scope: &Scope<'_>) -> Targets {
         let mut targets = targets.clone();
         for repository in targets.values_mut().flat_map(|target| target.repositories.values_mut()) {
-            let own = repository.copies.iter().filter(|(_, copy)| scope.vms.contains(&copy.vm));
-            repository.copies = own.map(|(point, copy)| (*point, copy.clone())).collect();
+            repository.copies = repository.copies.only(scope.vms.iter().copied());
         }
         targets
     }

@@ -123,12 +123,10 @@ impl State {
         for boundary in &boundaries {
             histories.extend(boundary.vms.map(|vm| (vm, Vec::new())));
         }
-        for (id, copy) in repository.copies.iter().filter(|(_, copy)| !copy.deleted) {
-            if let Some(history) = histories.get_mut(&copy.vm) {
-                history.push((*id, copy));
-            }
-        }
         for (vm, history) in &mut histories {
+            let copies = repository.copies.of(vm).filter(|(_, copy)| !copy.deleted);
+            history.extend(copies.map(|(id, copy)| (*id, copy)));
+
             // A longer run of WAL files has all that a superseded one has.
             if vm.is_log() {
                 let superseded = self.superseded_copies(repository, vm);

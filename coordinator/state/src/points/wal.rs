@@ -127,9 +127,9 @@ impl State {
         is_usable: impl Fn(&PointId) -> bool,
     ) -> WalArchive {
         let keys = [vm.base_backups().unwrap_or_else(|| vm.clone()), vm.wal_archive()];
-        let own = repository.copies.iter().filter(|(_, it)| !it.deleted && keys.contains(&it.vm));
+        let own = repository.copies.only(&keys);
         let mut entries = Vec::new();
-        for (id, copy) in own {
+        for (id, copy) in own.iter().filter(|(_, copy)| !copy.deleted) {
             let entry = copy.log.clone().or_else(|| self.points.get(id)?.log_entry());
             let Some(entry) = entry else { continue };
             let is_damaged = repository.damaged.contains(id);

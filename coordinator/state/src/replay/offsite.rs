@@ -83,13 +83,16 @@ fn keep_copies_as_reported(
     for (point, reported) in copies {
         let known = known_copies.get(&point);
         let is_ignored = !reported.is_identified() && known.is_some_and(OffsiteCopy::is_identified);
-        let Some(copy) = repository.copies.get_mut(&point).filter(|_| !is_ignored) else {
+        if is_ignored {
             continue;
-        };
+        }
 
-        copy.commit_number = reported.commit_number.max(known.map_or(0, |own| own.commit_number));
-        let policies = reported.policies.into_iter();
-        copy.policies.extend(policies.filter(|name| target.policies.contains_key(name)));
+        let known_number = known.map_or(0, |own| own.commit_number);
+        repository.copies.edit(&point, |copy| {
+            copy.commit_number = reported.commit_number.max(known_number);
+            let policies = reported.policies.into_iter();
+            copy.policies.extend(policies.filter(|name| target.policies.contains_key(name)));
+        });
     }
 }
 

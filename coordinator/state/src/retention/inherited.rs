@@ -75,8 +75,8 @@ impl State {
         let repositories = targets.flat_map(|target| target.repositories.values());
 
         repositories
-            .flat_map(|repository| repository.copies.iter())
-            .filter(move |(_, copy)| copy.vm == *vm && !copy.deleted)
+            .flat_map(move |repository| repository.copies.of(vm))
+            .filter(|(_, copy)| !copy.deleted)
     }
 
     fn owner_of(&self, id: &PointId) -> Option<&VmKey> {

@@ -97,14 +97,14 @@ impl State {
     ) {
         let targets = self.offsite.targets.values_mut().filter(|target| !target.settings.pulls());
         for repository in targets.flat_map(|target| target.repositories.values_mut()) {
-            let own = repository.copies.iter().filter(|(_, copy)| copy.vm == *from);
-            for id in Vec::from_iter(own.map(|(id, _)| *id)) {
-                let copy = &mut repository.copies[&id];
-                if let Some(point) = self.points.get(&id) {
-                    (copy.vm, copy.vm_name) = (point.vm.clone(), point.vm_name.clone());
-                } else if follows(copy) {
-                    copy.vm = to.clone();
-                }
+            for id in Vec::from_iter(repository.copies.of(from).map(|(id, _)| *id)) {
+                repository.copies.edit(&id, |copy| {
+                    if let Some(point) = self.points.get(&id) {
+                        (copy.vm, copy.vm_name) = (point.vm.clone(), point.vm_name.clone());
+                    } else if follows(copy) {
+                        copy.vm = to.clone();
+                    }
+                });
             }
         }
     }
@@ -118,11 +118,12 @@ impl State {
                 (!self.points.contains_key(id)).then_some((*id, *name))
             });
             for (id, name) in Vec::from_iter(own) {
-                let copy = &mut repository.copies[&id];
-                self.workloads.pin_to(&copy.vm, origin, copy.taken_ms);
-                if !copy.vm_name.is_empty() {
-                    name.clone_into(&mut copy.vm_name);
-                }
+                repository.copies.edit(&id, |copy| {
+                    self.workloads.pin_to(&copy.vm, origin, copy.taken_ms);
+                    if !copy.vm_name.is_empty() {
+                        name.clone_into(&mut copy.vm_name);
+                    }
+                });
             }
         }
     }

@@ -20,7 +20,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn list(call: Call, query: api::VmQuery) -> ApiResult<api::VmPage> {
-    let visible = call.operator().visible_inventory();
+    let visible = call.visible();
     let (search, group) = (query.search.to_lowercase(), visible.group(&query.group).ok());
     let host = visible.host(&query.host)?;
     let is = |wanted: &str, found: Option<&str>| wanted.is_empty() || found == Some(wanted);
@@ -61,7 +61,7 @@ async fn list(call: Call, query: api::VmQuery) -> ApiResult<api::VmPage> {
 }
 
 async fn show(call: Call) -> ApiResult<api::VmDetails> {
-    let visible = call.operator().visible_inventory();
+    let visible = call.visible();
     let state = &visible.state;
     let key = visible.vm(&call.parameter("vm"))?;
 

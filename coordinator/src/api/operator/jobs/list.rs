@@ -66,8 +66,9 @@ impl OperatorService {
         let now_ms = self.leader.now().unix_ms;
         let since_ms = days.map_or(0, |days| now_ms.saturating_sub(u64::from(days) * DAY_MS));
 
-        let filter = JobFilter { vms, search, state, kind, host, since_ms };
-        Ok(filter.select(&self.leader, visible)?.skip(offset.unwrap_or(0)))
+        let offset = offset.unwrap_or(0);
+        let filter = JobFilter { vms, search, state, kind, host, since_ms, offset };
+        filter.select(&self.leader, visible)
     }
 }
 
@@ -98,6 +99,13 @@ pub struct JobFilter {
     /// A host or a storage node.
     pub host: String,
     pub since_ms: u64,
+    /// How many of the newest matching jobs are left out.
+    pub offset: usize,
+}
+
+enum ListedJob<'s> {
+    OfHost(&'s Job),
+    OfStorage(&'s StorageJob),
 }
 
 impl JobFilter {
@@ -125,22 +133,36 @@ impl JobFilter {
         }
         // Why a job waits also depends on jobs that the caller may not see.
         let (outlook, whole) = (leader.outlook(), leader.member().replica().read(State::clone));
-        let mut of_storage: Vec<_> =
-            visible.job_log.storage_jobs().filter(|job| self.takes_storage_job(job)).collect();
-        of_storage.sort_by_key(|job| job.started_ms);
-        let wanted_state = self.state.clone();
-        let mut of_hosts =
-            visible.jobs.in_order().rev().filter(move |job| self.takes(job)).peekable();
 
-        let next = move || {
+        // Only its view has the exact state of a job. Without that filter, skipped jobs need none.
+        let wanted_state = self.state.clone();
+        let needs_views = !["", "running"].contains(&wanted_state.as_str());
+        let [skipped_jobs, skipped_views] =
+            if needs_views { [0, self.offset] } else { [self.offset, 0] };
+
+        let views = self.listed(visible).skip(skipped_jobs).map(move |job| match job {
+            ListedJob::OfHost(job) => view::job(&whole, &outlook, job),
+            ListedJob::OfStorage(job) => storage_job_view(job, &outlook),
+        });
+        Ok(views.filter(move |job| !needs_views || job.state == wanted_state).skip(skipped_views))
+    }
+
+    /// Merges the jobs of hosts and of storage nodes, newest first.
+    fn listed(self, visible: &State) -> impl Iterator<Item = ListedJob<'_>> {
+        let mut of_hosts = visible.jobs.newest_first(self.vms.as_ref()).peekable();
+        let mut of_storage = visible.job_log.newest_first(self.vms.as_ref()).peekable();
+
+        std::iter::from_fn(move || {
+            while of_hosts.next_if(|job| !self.takes(job)).is_some() {}
             let created_ms = of_hosts.peek().map(|job| job.created_ms);
-            match of_storage.pop_if(|job| Some(job.started_ms) > created_ms) {
-                Some(job) => Some(storage_job_view(job, &outlook)),
-                None => Some(view::job(&whole, &outlook, of_hosts.next()?)),
+
+            while let Some(job) = of_storage.next_if(|job| Some(job.started_ms) > created_ms) {
+                if self.takes_storage_job(job) {
+                    return Some(ListedJob::OfStorage(job));
+                }
             }
-        };
-        Ok(std::iter::from_fn(next)
-            .filter(move |job| ["", "running", &job.state].contains(&wanted_state.as_str())))
+            of_hosts.next().map(ListedJob::OfHost)
+        })
     }
 
     fn takes(&self, job: &Job) -> bool {
@@ -155,7 +177,6 @@ impl JobFilter {
             && job.created_ms >= self.since_ms
             && ["", job.work.name(), view::job_type(job.work.kind()).as_str()]
                 .contains(&self.kind.as_str())
-            && self.vms.as_ref().is_none_or(|vms| vms.contains(&job.vm))
             && (self.host.is_empty() || job.was_held_by(&self.host))
     }
 
@@ -164,10 +185,6 @@ impl JobFilter {
             && job.end.is_none_or(|(end, _)| self.takes_end(end, job.vm.as_ref()))
             && job.started_ms >= self.since_ms
             && ["", job_type(job.kind).as_str()].contains(&self.kind.as_str())
-            && self
-                .vms
-                .as_ref()
-                .is_none_or(|vms| job.vm.as_ref().is_some_and(|vm| vms.contains(vm)))
             && ["", &job.node].contains(&self.host.as_str())
     }
 

@@ -16,7 +16,7 @@ use crate::api::operator::refusals::named;
 
 impl OperatorService {
     pub fn list_points(&self, query: &api::PointQuery) -> Result<api::PointPage, Status> {
-        let state = self.visible_points();
+        let state = scope().visible(self.read(State::clone));
         let vm = listed_vm(&state, &query.vm)?;
         let request = PageRequest {
             after: cursor(&query.after)?.unwrap_or_default(),
@@ -36,7 +36,7 @@ impl OperatorService {
     }
 
     pub fn list_last_points(&self, query: &api::LastPointQuery) -> Result<api::PointPage, Status> {
-        let state = self.visible_points();
+        let state = scope().visible(self.read(State::clone));
         let mut last_backups = state.points.last_backups(cursor(&query.after)?);
 
         let page = last_backups.by_ref().take(api::page_size(query.limit));
@@ -46,22 +46,11 @@ impl OperatorService {
     }
 
     pub fn show_point(&self, id: &str) -> Result<api::PointAnswer, Status> {
-        let state = self.visible_points();
+        let state = scope().visible(self.read(State::clone));
         let point = state.points.get(&names::point_id(&state, id).map_err(named)?);
         let point = point.ok_or_else(|| named(NameError::UnknownPoint(id.to_owned())))?;
 
         Ok(api::PointAnswer { point: recovery_point(&state, point) })
-    }
-
-    /// What the caller may see, but with the off-site copies of all VMs, because leaving some out
-    /// takes a search of all. Look copies up only by the ids of its points.
-    fn visible_points(&self) -> State {
-        let mut whole = self.read(State::clone);
-        let targets = std::mem::take(&mut whole.offsite.targets);
-
-        let mut visible = scope().visible(whole);
-        visible.offsite.targets = targets;
-        visible
     }
 }
 

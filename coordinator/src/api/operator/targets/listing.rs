@@ -9,7 +9,7 @@ use outrider_api as api;
 use outrider_proto::ids::{PointId, VmKey};
 use outrider_proto::letter_case;
 use outrider_state::State;
-use outrider_state::offsite::{OffsiteCopy, Target};
+use outrider_state::offsite::{CopyCatalogue, Target};
 use tonic::Status;
 
 use super::settings::invalid;
@@ -37,7 +37,8 @@ impl OperatorService {
 
 /// The points of the VMs with this name or id; all if it is empty.
 pub(super) fn of_vm(state: &State, target: &Target, vm: &str) -> api::OffsitePointList {
-    let positions = matching(state, target, vm).collect();
+    let catalogues = matching(state, target, vm);
+    let positions = catalogues.iter().flat_map(|copies| copies.positions_after(None)).collect();
 
     api::OffsitePointList::oldest_first(rows(state, target, &positions))
 }
@@ -62,22 +63,16 @@ fn page(
 ) -> Result<api::OffsitePointList, Status> {
     let size = query.limit.filter(|limit| *limit > 0).unwrap_or(MAX_PAGE_SIZE).min(MAX_PAGE_SIZE);
     let after = query.after.as_deref().map(parse_cursor).transpose()?;
-    let after = after.as_ref().map(|(vm, id)| (vm, *id));
 
-    // The copies are stored by their ids, so all are looked at, and only the first ones are kept.
+    let catalogues = matching(state, target, &query.vm);
     let mut positions = BTreeSet::new();
-    let mut first_beyond: Option<Position<'_>> = None;
-    for position in matching(state, target, &query.vm) {
-        if Some(position) <= after || first_beyond.is_some_and(|beyond| position >= beyond) {
-            continue;
-        }
-        positions.insert(position);
-        if positions.len() > size {
-            first_beyond = positions.pop_last();
-        }
+    for copies in &catalogues {
+        positions.extend(copies.positions_after(after.as_ref()).take(size + 1));
     }
 
-    let next = first_beyond.and(positions.last()).map(|(vm, id)| format!("{id}/{vm}"));
+    let has_more = positions.len() > size;
+    let positions = BTreeSet::from_iter(positions.into_iter().take(size));
+    let next = positions.last().filter(|_| has_more).map(|(vm, id)| format!("{id}/{vm}"));
     Ok(api::OffsitePointList { points: rows(state, target, &positions), next })
 }
 
@@ -87,43 +82,42 @@ fn parse_cursor(text: &str) -> Result<(VmKey, PointId), Status> {
     cursor.ok_or_else(|| invalid("`after` takes the `next` of the page before"))
 }
 
-/// A point that is on several disks is returned for each.
-fn matching<'t>(
-    state: &'t State,
-    target: &'t Target,
-    vm: &'t str,
-) -> impl Iterator<Item = Position<'t>> {
-    let filter = (!vm.is_empty()).then(|| vm_filter(state, target, vm));
-
-    copies(target)
-        .filter(move |(_, copy)| filter.as_ref().is_none_or(|is_wanted| is_wanted(copy)))
-        .map(|(id, copy)| (&copy.vm, *id))
-}
-
-fn copies(target: &Target) -> impl Iterator<Item = (&PointId, &OffsiteCopy)> {
-    target.repositories.values().flat_map(|repository| &repository.copies)
-}
-
-/// Whether a copy is of a VM with this name or id.
-fn vm_filter<'t>(
-    state: &'t State,
-    target: &'t Target,
-    vm: &'t str,
-) -> impl Fn(&OffsiteCopy) -> bool {
-    let listed_names = state.vms.values().map(|listed| &listed.name);
-    let copied_names = copies(target).map(|(_, copy)| &copy.vm_name);
-    let spellings = letter_case::candidates(vm, listed_names.chain(copied_names));
-    // A VM may have been renamed since.
-    let keys = Vec::from_iter(spellings.iter().flat_map(|name| names::vms_spelled(state, name)));
-    let typed_key = vm.parse::<VmKey>().ok();
-
-    move |copy| {
-        // The name in a copy may have passed to another VM.
-        let had_name = spellings.contains(copy.vm_name.as_str())
-            && (keys.is_empty() || !state.vms.contains_key(&copy.vm));
-
-        had_name || keys.contains(&copy.vm) || typed_key.as_ref() == Some(&copy.vm)
+/// The copies of the VMs with this name or id in each repository; all if it is empty.
+fn matching(state: &State, target: &Target, vm: &str) -> Vec<CopyCatalogue> {
+    let catalogues = || target.repositories.values().map(|repository| &repository.copies);
+    if vm.is_empty() {
+        return catalogues().cloned().collect();
     }
+
+    let listed_names = state.vms.values().map(|listed| &listed.name);
+    let copied_names = || catalogues().flat_map(CopyCatalogue::names);
+    let spellings =
+        letter_case::candidates(vm, listed_names.chain(copied_names().map(|(_, name)| name)));
+    // A VM may have been renamed since.
+    let mut keys =
+        Vec::from_iter(spellings.iter().flat_map(|name| names::vms_spelled(state, name)));
+
+    // The name in a copy may have passed to another VM.
+    let is_name_free = keys.is_empty();
+    let had_name = |key: &VmKey, name: &str| {
+        spellings.contains(name) && (is_name_free || !state.vms.contains_key(key))
+    };
+    keys.extend(vm.parse::<VmKey>().ok());
+
+    let former = copied_names().filter(|(key, name)| had_name(key, name) && !keys.contains(key));
+    let former = BTreeSet::from_iter(former.map(|(key, _)| key));
+    let wanted = |copies: &CopyCatalogue| {
+        let candidates = copies.only(keys.iter().chain(former.iter().copied()));
+        if former.is_empty() {
+            return candidates;
+        }
+
+        let named = candidates
+            .iter()
+            .filter(|(_, copy)| keys.contains(&copy.vm) || had_name(&copy.vm, &copy.vm_name));
+        named.map(|(id, copy)| (*id, copy.clone())).collect()
+    };
+    catalogues().map(wanted).collect()
 }
 
 fn rows(
@@ -176,7 +170,7 @@ mod tests {
     use outrider_proto::ids::ChunkId;
     use outrider_settings::retention::RetentionRule;
     use outrider_state::Change;
-    use outrider_state::offsite::{CopyPolicy, TargetSettings};
+    use outrider_state::offsite::{CopyPolicy, OffsiteCopy, TargetSettings};
     use outrider_state::testing::{World, add_target, backed_up, key, sighting, store_copy};
 
     use super::*;

@@ -1,7 +1,5 @@
 //! Targets, policies and copies as the API shows them. Credentials never appear in them.
 
-use std::collections::BTreeMap;
-
 use outrider_api as api;
 use outrider_control::offsite::TargetActivity;
 use outrider_proto::ids::{PointId, TargetId};
@@ -94,15 +92,10 @@ fn repository(repository: &Repository) -> api::TargetRepository {
 /// largest copy of each VM gives an estimate.
 fn stored_bytes(repository: &Repository) -> u64 {
     let measured = repository.maintenance.map_or(0, |last| last.stored_bytes);
-    if repository.copies.values().all(|copy| copy.stored_bytes <= measured) {
+    if repository.copies.largest_sizes().all(|bytes| bytes <= measured) {
         return measured;
     }
-    let mut largest = BTreeMap::new();
-    for copy in repository.copies.values() {
-        let bytes = largest.entry(&copy.vm).or_insert(0);
-        *bytes = copy.stored_bytes.max(*bytes);
-    }
-    largest.into_values().sum()
+    repository.copies.largest_sizes().sum()
 }
 
 pub(super) fn policy(
@@ -147,6 +140,11 @@ fn retrieval(
     };
     api::Retrieval {
         point_id: point.to_string(),
+        vm: target
+            .copies_of(point)
+            .next()
+            .map(|(.., copy)| copy.vm.to_string())
+            .unwrap_or_default(),
         vm_name: retrieval.vm_name.clone(),
         state: state.to_owned(),
         retrieved_as,

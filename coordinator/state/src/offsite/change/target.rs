@@ -66,7 +66,7 @@ impl Target {
         for Repository { copies, .. } in self.repositories.values_mut() {
             let own = copies.iter().filter(|(_, copy)| copy.policies.contains(&name));
             for id in own.map(|(id, _)| *id).collect::<Vec<_>>() {
-                copies.get_mut(&id).into_iter().for_each(|copy| copy.policies.clear());
+                copies.edit(&id, |copy| copy.policies.clear());
             }
         }
         Ok(())
@@ -78,7 +78,7 @@ impl Target {
         }
         for Repository { copies, .. } in self.repositories.values_mut() {
             for id in points {
-                copies.get_mut(id).into_iter().for_each(|copy| copy.deleted = true);
+                copies.edit(id, |copy| copy.deleted = true);
             }
         }
         self.maintenance_requested = true;
@@ -146,8 +146,7 @@ impl Target {
             }
             CopyUpdate::Locked(locks) => {
                 for (id, until_ms) in locks {
-                    let copy = repository.copies.get_mut(&id);
-                    copy.into_iter().for_each(|copy| copy.immutable_until_ms = until_ms);
+                    repository.copies.edit(&id, |copy| copy.immutable_until_ms = until_ms);
                 }
             }
             CopyUpdate::Damaged(points) => {
