@@ -157,6 +157,9 @@ pub struct GroupPreview {
     pub copy_loss: Option<CopyLoss>,
     /// The first 1,000 within `days`.
     pub runs: Vec<PlannedRun>,
+    /// Whether further runs are within `days`.
+    #[serde(default)]
+    pub has_more_runs: bool,
     pub zone: String,
     pub retention: ExpiryCount,
     /// The group as it would be.

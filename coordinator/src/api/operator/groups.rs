@@ -75,12 +75,17 @@ impl OperatorService {
         let mut effect = transition.effect();
         effect.unchanged &= group.keep == rule_of(before, *id);
 
+        let mut runs = view::runs(stored, *now_ms, days, MAX_PREVIEWED_RUNS + 1);
+        let has_more_runs = runs.len() > MAX_PREVIEWED_RUNS;
+        runs.truncate(MAX_PREVIEWED_RUNS);
+
         Ok(api::GroupPreview {
             members: view::members(before, &members),
             total: members.len(),
             moved: view::previewed_moves(&effect.moves, &stored.name),
             copy_loss: Some(losses::between(before, after)),
-            runs: view::runs(stored, *now_ms, days, MAX_PREVIEWED_RUNS),
+            runs,
+            has_more_runs,
             zone,
             retention: effects::under_policy(before, &members, &policy, *now_ms),
             group,

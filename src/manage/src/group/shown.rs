@@ -8,7 +8,7 @@ use outrider_proto::quantity::{duration_words, rate_words};
 use outrider_terminal::output;
 use serde::Serialize;
 
-/// Maximum number of runs in a printed preview; JSON has all.
+/// Maximum number of runs in a printed preview; JSON has all that the coordinator lists.
 const MAX_PRINTED_RUNS: usize = 40;
 
 /// What a command prints about a change of a group.
@@ -21,6 +21,8 @@ struct GroupOutput<'a> {
     changed: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     runs: Option<&'a [api::PlannedRun]>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    has_more_runs: bool,
     #[serde(flatten)]
     effect: &'a api::RetentionEffect,
 }
@@ -33,7 +35,15 @@ impl<'a> GroupOutput<'a> {
     ) -> Self {
         let api::GroupChangeEffect { moves, retention, .. } = effect;
 
-        Self { group, moved: moves, copy_loss, changed: None, runs: None, effect: retention }
+        Self {
+            group,
+            moved: moves,
+            copy_loss,
+            changed: None,
+            runs: None,
+            has_more_runs: false,
+            effect: retention,
+        }
     }
 }
 
@@ -164,7 +174,8 @@ pub(super) fn preview_as_json(preview: &api::GroupPreview) {
     let result =
         GroupOutput::new(&preview.group.group, preview.copy_loss.as_ref(), &preview.effect);
 
-    output::result(true, &GroupOutput { runs: Some(&preview.runs), ..result });
+    let has_more_runs = preview.has_more_runs;
+    output::result(true, &GroupOutput { runs: Some(&preview.runs), has_more_runs, ..result });
 }
 
 pub(super) fn preview(preview: &api::GroupPreview, vms: &[api::Vm]) {
@@ -218,7 +229,9 @@ pub(super) fn preview(preview: &api::GroupPreview, vms: &[api::Vm]) {
     for run in runs.iter().take(MAX_PRINTED_RUNS) {
         println!("  {}  {}", output::time(run.at_unix_ms), run.kind);
     }
-    if runs.len() > MAX_PRINTED_RUNS {
+    if preview.has_more_runs {
+        println!("  ... more than {0} in all; --json lists the first {0}", runs.len());
+    } else if runs.len() > MAX_PRINTED_RUNS {
         println!("  ... {} in all; --json lists them", runs.len());
     }
     if !group.paused_by.is_empty() {
