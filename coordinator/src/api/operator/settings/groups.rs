@@ -1,9 +1,12 @@
 //! Applies the definition of one protection group.
 
-use outrider_api::{GroupDefinition, SettingsAction};
-use outrider_proto::ids::GroupId;
+use std::collections::BTreeSet;
+
+use outrider_api::{CopyLoss, GroupDefinition, SettingsAction};
+use outrider_proto::ids::{GroupId, VmKey};
 use outrider_settings::group::GroupSettings;
 use outrider_settings::ranges::check_lock;
+use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::retention::RetentionChange;
 use outrider_state::{Change, Command, Outcome, State};
 use tonic::Status;
@@ -75,10 +78,7 @@ impl Application<'_> {
             self.needs_state_backup = true;
         }
 
-        let (members, now) = (self.planned.members(group), self.service.now());
-        let effect = effects::of_vms(&before, &self.planned, &members, now);
-        let expiring = effect.caused_expiries();
-        self.warn_of_losses((expiring, "recovery points"), losses::between(&before, &self.planned));
+        self.warn_of_group_losses(&before, group);
         for (only_for, policy) in vm_policies {
             let settings = GroupSettings { only_for, policy, ..GroupSettings::default() };
             self.save_group(Some(group), settings).await?;
@@ -86,10 +86,37 @@ impl Application<'_> {
         Ok(())
     }
 
+    /// A document may have many groups, and a comparison of the copies looks at all of them. So it is
+    /// left out where no VM can have left a group.
+    fn warn_of_group_losses(&mut self, before: &State, group: GroupId) {
+        let after = &self.planned;
+        let index = MembershipIndex::of(after);
+        let held = after
+            .vms
+            .iter()
+            .filter(|(key, vm)| index.group_of(key, vm).is_some_and(|(id, _)| id == group));
+        let held: BTreeSet<&VmKey> = held.map(|(key, _)| key).collect();
+
+        let members = after.listed().map(|(key, _)| key).filter(|key| held.contains(key));
+        let members = Vec::from_iter(members.cloned());
+        let expiring =
+            effects::of_vms(before, after, &members, self.service.now()).caused_expiries();
+
+        let may_move_vms = if before.groups.contains_key(&group) {
+            effects::concerns_retention(before, after, group)
+        } else {
+            held.iter().any(|key| before.group_of(key).is_some())
+        };
+        let loss =
+            if may_move_vms { losses::of_copies(before, after) } else { CopyLoss::default() };
+
+        self.warn_of_losses((expiring, "recovery points"), loss);
+    }
+
     /// In a new fabric, VMs and hosts return one by one. Returns a warning for each.
     fn leave_out_unknown(&self, group: &mut GroupDefinition) -> Vec<String> {
         let is_unknown = |vm: &String| names::vms(&self.planned, vm).is_empty();
-        let mut vms: std::collections::BTreeSet<_> =
+        let mut vms: BTreeSet<_> =
             group.settings.add_vms.extract_if(.., |vm| is_unknown(vm)).collect();
         vms.extend(group.vm_policies.extract_if(.., |vm, _| is_unknown(vm)).map(|(vm, _)| vm));
         let tests = &mut group.settings.policy.prove;

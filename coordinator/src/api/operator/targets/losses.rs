@@ -136,6 +136,11 @@ pub(in crate::api::operator) fn between(before: &State, after: &State) -> api::C
     }
 }
 
+/// The same, only for the copies of VMs.
+pub(in crate::api::operator) fn of_copies(before: &State, after: &State) -> api::CopyLoss {
+    message(before.copies_stopped_by(after), [])
+}
+
 /// Refuses a change of a group by which VMs leave their group and lose protection. The operator has
 /// asked for the losses of the VMs that stay, and of the `removed_vms`.
 pub(in crate::api::operator) fn check_moves(
