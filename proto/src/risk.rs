@@ -7,7 +7,8 @@
 use tonic::Status;
 
 use crate::error_code::RISK_NOT_ACCEPTED;
-use crate::status::status;
+use crate::rpc::ErrorDetail;
+use crate::status::detailed;
 
 /// Harm that a request would do, with the one option that accepts it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +54,14 @@ pub struct UnacceptedRisk {
 
 impl From<UnacceptedRisk> for Status {
     fn from(risk: UnacceptedRisk) -> Self {
-        status(&RISK_NOT_ACCEPTED, risk.to_string())
+        let detail = ErrorDetail {
+            message: risk.to_string(),
+            option: risk.option.to_owned(),
+            harm: risk.harm,
+            ..ErrorDetail::default()
+        };
+
+        detailed(&RISK_NOT_ACCEPTED, detail)
     }
 }
 

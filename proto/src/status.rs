@@ -13,7 +13,7 @@ const IN_DOUBT_KEY: &str = "outrider-in-doubt";
 /// what to do.
 #[must_use]
 pub fn status(code: &ErrorCode, message: impl Into<String>) -> Status {
-    with_leader(code, message.into(), String::new())
+    detailed(code, rpc::ErrorDetail { message: message.into(), ..Default::default() })
 }
 
 /// The status that a coordinator returns when it is not the leader. `leader` ("ip:port") is empty
@@ -26,10 +26,13 @@ pub fn not_leader(leader: impl Into<String>) -> Status {
     } else {
         format!("this coordinator is not the leader; {leader} is")
     };
-    with_leader(&NOT_LEADER, message, leader)
+    detailed(&NOT_LEADER, rpc::ErrorDetail { message, leader, ..Default::default() })
 }
 
-fn with_leader(code: &ErrorCode, message: String, leader: String) -> Status {
+/// Like [`status`], with all that the detail can say.
+#[must_use]
+pub fn detailed(code: &ErrorCode, detail: rpc::ErrorDetail) -> Status {
+    let detail = rpc::ErrorDetail { code: code.code.to_owned(), ..detail };
     let grpc = match code.class {
         ErrorClass::Retry => Code::Unavailable,
         ErrorClass::Superseded => Code::Aborted,
@@ -37,8 +40,7 @@ fn with_leader(code: &ErrorCode, message: String, leader: String) -> Status {
         ErrorClass::Broken => Code::DataLoss,
         ErrorClass::Bug => Code::Internal,
     };
-    let detail = rpc::ErrorDetail { code: code.code.to_owned(), message: message.clone(), leader };
-    Status::with_details(grpc, message, detail.encode_to_vec().into())
+    Status::with_details(grpc, detail.message.clone(), detail.encode_to_vec().into())
 }
 
 /// Marks the failure of a call that may have taken effect, wholly or in part.
@@ -57,10 +59,13 @@ pub fn is_in_doubt(status: &Status) -> bool {
 /// Extracts the detail from a status created by this module.
 #[must_use]
 pub fn detail(status: &Status) -> Option<rpc::ErrorDetail> {
-    if status.details().is_empty() {
-        return None;
-    }
-    rpc::ErrorDetail::decode(status.details()).ok().filter(|d| !d.code.is_empty())
+    Some(any_detail(status)).filter(|detail| !detail.code.is_empty())
+}
+
+/// The detail of any status. It may have advice without a code, or be empty.
+#[must_use]
+pub fn any_detail(status: &Status) -> rpc::ErrorDetail {
+    rpc::ErrorDetail::decode(status.details()).unwrap_or_default()
 }
 
 #[cfg(test)]

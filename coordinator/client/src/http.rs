@@ -1,114 +1,143 @@
-//! The HTTP API by the operator's certificate, on the gRPC port: it needs no console port.
+//! Carries the calls of the HTTP API over the gRPC port, with the operator's certificate. So the
+//! command line needs no console port, and follows the leader as members do.
 
-use outrider_api::call::Endpoint;
-use outrider_api::general::{ErrorAnswer, ErrorDetails};
-use outrider_process::io::text::url_encoded;
+use std::time::Duration;
+
+use outrider_api::RELEASE_HEADER;
+use outrider_api::call::{Declaration, Endpoint};
 use outrider_proto::rpc;
+use outrider_proto::rpc::discovery_client::DiscoveryClient;
 use outrider_proto::rpc::passing_client::PassingClient;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
 
-use super::{Delivery, MAX_REPLY_BYTES, Operator};
-
-/// Why a call of the HTTP API failed.
-#[derive(Debug, thiserror::Error)]
-pub enum ApiError {
-    /// No coordinator took the call.
-    #[error(transparent)]
-    Transport(#[from] tonic::Status),
-    /// The coordinator answered with an error.
-    #[error("{message}")]
-    Refused {
-        /// What happened.
-        message: String,
-        /// What to do about it.
-        hint: Option<String>,
-        /// A code of `docs/reference/errors.md`.
-        code: Option<String>,
-    },
-    /// The answer is not the expected JSON.
-    #[error("the coordinator's answer cannot be parsed")]
-    Malformed(#[from] serde_json::Error),
-    /// The query is not a flat list of values.
-    #[error("the query cannot be encoded")]
-    Query(#[from] serde_urlencoded::ser::Error),
-}
+use crate::answer::Answer;
+use crate::{Delivery, Operator, Pending, object};
 
 impl Operator {
     /// Makes a call that `outrider_api` declares.
     ///
     /// # Errors
     /// The coordinators do not answer, or refuse.
-    pub async fn call<Request: Serialize, Answer: DeserializeOwned>(
+    pub async fn call<Request: Serialize, Reply: DeserializeOwned>(
         &self,
-        endpoint: Endpoint<Request, Answer>,
+        endpoint: Endpoint<Request, Reply>,
         request: &Request,
-    ) -> Result<Answer, ApiError> {
-        Ok(serde_json::from_slice(&self.call_raw(endpoint, request).await?)?)
+    ) -> Result<Reply, Status> {
+        let answer = self.send(&endpoint.declaration, encode(&endpoint, request)?).await?;
+
+        serde_json::from_slice(&answer.body).map_err(|error| answer.unreadable(&error))
     }
 
     /// Like [`Self::call`], without parsing the answer.
     ///
     /// # Errors
     /// As for [`Self::call`].
-    pub async fn call_raw<Request: Serialize, Answer>(
+    pub async fn call_raw<Request: Serialize, Reply>(
         &self,
-        endpoint: Endpoint<Request, Answer>,
+        endpoint: Endpoint<Request, Reply>,
         request: &Request,
-    ) -> Result<Vec<u8>, ApiError> {
-        let (method, path) = (endpoint.declaration.method, endpoint.path(url_encoded));
-        let (path, body) = match method {
-            "GET" => (format!("{path}?{}", serde_urlencoded::to_string(request)?), Vec::new()),
-            _ => (path, serde_json::to_vec(request)?),
-        };
-        self.http(method, &path, body).await
+    ) -> Result<Vec<u8>, Status> {
+        Ok(self.send(&endpoint.declaration, encode(&endpoint, request)?).await?.body)
     }
 
-    async fn http(&self, method: &str, path: &str, body: Vec<u8>) -> Result<Vec<u8>, ApiError> {
-        let json = b"application/json".to_vec();
-        let request = rpc::PassRequest {
-            method: method.to_owned(),
-            uri: format!("/api/v1{path}"),
-            headers: vec![rpc::Header { name: "content-type".to_owned(), value: json }],
-            body,
-            from: String::new(),
+    fn send(
+        &self,
+        declaration: &Declaration,
+        request: rpc::PassRequest,
+    ) -> Pending<'_, Result<Answer, Status>> {
+        let Declaration { wait, has_coded_objections, .. } = *declaration;
+        let delivery = match declaration.is_idempotent {
+            true => Delivery::AtLeastOnce,
+            false => Delivery::AtMostOnce,
         };
-        let call = |channel| {
-            let request = request.clone();
-            let mut client = PassingClient::new(channel).max_decoding_message_size(MAX_REPLY_BYTES);
-            async move { client.pass(request).await }
-        };
-        let delivery = if method == "GET" { Delivery::AtLeastOnce } else { Delivery::AtMostOnce };
-        let mut parts = self.at_leader(delivery, self.timeout, call).await?;
-        let (mut status, mut answer) = (0, Vec::new());
-        while let Some(part) = parts.message().await? {
-            status = status.max(part.status);
-            answer.extend(part.body);
-        }
-        if (200..300).contains(&status) { Ok(answer) } else { Err(refused(&answer)) }
+
+        Box::pin(async move {
+            // Without a leader, a call that may take long fails within the usual time.
+            if wait > Duration::ZERO {
+                let check = |channel| async move {
+                    DiscoveryClient::new(channel).check_writable(rpc::CheckWritableRequest {}).await
+                };
+                self.at_leader(Delivery::AtLeastOnce, self.timeout, check).await?;
+            }
+
+            let exchange = |channel| {
+                let opened = open(channel, request.clone());
+                async move {
+                    let (head, parts) = opened.await?;
+                    complete(head, parts).await
+                }
+            };
+            let answer = self.at_leader(delivery, self.timeout.saturating_add(wait), exchange);
+
+            answer.await?.checked(has_coded_objections)
+        })
+    }
+
+    /// Makes a call whose answer arrives over time, and returns the parts of its body.
+    pub(crate) fn stream(
+        &self,
+        request: rpc::PassRequest,
+    ) -> Pending<'_, Result<Streaming<rpc::PassReply>, Status>> {
+        Box::pin(async move {
+            let begin = |channel| open(channel, request.clone());
+            let (head, parts) = self.at_leader(Delivery::AtLeastOnce, self.timeout, begin).await?;
+
+            match head.is_success() {
+                true => Ok(parts),
+                false => Err(complete(head, parts).await?.failure(false)),
+            }
+        })
     }
 }
 
-/// The error that the HTTP API reports.
-fn refused(answer: &[u8]) -> ApiError {
-    let answer = serde_json::from_slice(answer).map(|ErrorAnswer { error }| error);
-    let ErrorDetails { message, hint, code } = answer.unwrap_or_default();
-    let given = |text: String| (!text.is_empty()).then_some(text);
-    let message =
-        given(message).unwrap_or_else(|| "the coordinator refused without a message".to_owned());
-    ApiError::Refused { message, hint: given(hint), code: given(code) }
+/// The request is the query of a `GET`, and else the body.
+pub(crate) fn encode<Request: Serialize, Reply>(
+    endpoint: &Endpoint<Request, Reply>,
+    request: &Request,
+) -> Result<rpc::PassRequest, Status> {
+    let method = endpoint.declaration.method;
+    let mut uri = format!("/api/v1{}", object::path(endpoint)?);
+    let mut body = Vec::new();
+
+    if method == "GET" {
+        uri.push('?');
+        uri.push_str(&serde_urlencoded::to_string(request).map_err(|error| unfit(&error))?);
+    } else {
+        uri.push_str(&endpoint.flag_query());
+        body = serde_json::to_vec(request).map_err(|error| unfit(&error))?;
+    }
+
+    let json = rpc::Header { name: "content-type".to_owned(), value: b"application/json".to_vec() };
+    let method = method.to_owned();
+    Ok(rpc::PassRequest { method, uri, headers: vec![json], body, from: String::new() })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn unfit(error: &dyn std::error::Error) -> Status {
+    Status::invalid_argument(format!("the request cannot be encoded: {error}"))
+}
 
-    #[test]
-    fn a_refusal_keeps_its_sentence_its_advice_and_its_code() {
-        let answer = br#"{"error":{"message":"no","hint":"do this","code":"OUT-C-0061"}}"#;
-        let ApiError::Refused { message, hint, code } = refused(answer) else { panic!("refused") };
-        assert_eq!((&*message, hint.as_deref()), ("no", Some("do this")));
-        assert_eq!(code.as_deref(), Some("OUT-C-0061"));
-        assert!(refused(b"<html>").to_string().contains("refused"));
+async fn open(
+    channel: Channel,
+    request: rpc::PassRequest,
+) -> Result<(Answer, Streaming<rpc::PassReply>), Status> {
+    let mut parts = PassingClient::new(channel).pass(request).await?.into_inner();
+    let head = parts.message().await?.ok_or_else(|| Status::unavailable("an empty answer"))?;
+
+    let release = head.headers.iter().find(|header| header.name == RELEASE_HEADER);
+    let release = release.map(|header| String::from_utf8_lossy(&header.value).into_owned());
+    Ok((Answer { status: head.status, release, body: head.body }, parts))
+}
+
+async fn complete(
+    mut head: Answer,
+    mut parts: Streaming<rpc::PassReply>,
+) -> Result<Answer, Status> {
+    while let Some(part) = parts.message().await? {
+        head.body.extend(part.body);
     }
+
+    Ok(head)
 }

@@ -7,7 +7,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use outrider_api as api;
 use outrider_proto::error_code::{self, ErrorClass, ErrorCode};
-use outrider_proto::status::detail;
+use outrider_proto::status::{any_detail, detail};
 use tonic::{Code, Status};
 
 /// Why a call failed.
@@ -127,17 +127,9 @@ impl From<Status> for ApiError {
         let mut error = Self { transient: Transient::of(&status), ..Self::of_status(&status) };
 
         error.details.remedies = api::Advice::from(&status).remedies;
-        error.details.harm = harm(&status).unwrap_or_default();
+        error.details.harm = any_detail(&status).harm;
         error.option(api::settling_key(&status).unwrap_or_default())
     }
-}
-
-/// The message of a refused risk without the option that accepts it, which only a command has.
-fn harm(status: &Status) -> Option<String> {
-    let detail = detail(status)?;
-    let acceptance = format!("; {} accepts this", detail.option);
-
-    detail.message.strip_suffix(&acceptance).map(str::to_owned)
 }
 
 fn http_status(code: &ErrorCode) -> StatusCode {

@@ -11,9 +11,9 @@ use tonic::{Request, Status};
 
 /// The certificate that a caller uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct CallerCertificate {
+pub struct CallerCertificate {
     /// `role/name`
-    pub(crate) member: String,
+    pub member: String,
     /// SHA-256 of the public key, hexadecimal.
     pub(crate) key: String,
 }
@@ -21,10 +21,15 @@ pub(crate) struct CallerCertificate {
 impl CallerCertificate {
     /// `None` for callers inside this process, and for certificates without a member's name, which
     /// no service accepts.
-    pub(crate) fn by<T>(request: &Request<T>) -> Option<Self> {
+    pub fn by<T>(request: &Request<T>) -> Option<Self> {
         let certs = request.peer_certs()?;
         let key = hex::encode(key_id_of(certs.first()?)?);
         Some(Self { member: peer_of(&certs).ok()?.to_string(), key })
+    }
+
+    /// The member's name without its role.
+    pub(crate) fn name(&self) -> &str {
+        self.member.split_once('/').map_or(&self.member, |(_, name)| name)
     }
 
     /// Refuses a revoked certificate.
@@ -43,7 +48,7 @@ impl CallerCertificate {
 ///
 /// # Errors
 /// `REVOKED`.
-pub(crate) fn admit<T>(replica: &Replica, request: &Request<T>) -> Result<(), Status> {
+fn admit<T>(replica: &Replica, request: &Request<T>) -> Result<(), Status> {
     // Reading a certificate costs more than most calls.
     if replica.read(|state| state.enrolment.revoked.is_empty()) {
         return Ok(());

@@ -19,7 +19,7 @@ use tonic::service::Routes;
 use super::first_keys::hold_keys;
 use crate::alarms::notify;
 use crate::api::agent::AgentService;
-use crate::api::operator::{OperatorService, grpc};
+use crate::api::operator::OperatorService;
 use crate::api::storage::StorageService;
 use crate::config::Config;
 use crate::identity::kek;
@@ -96,10 +96,10 @@ impl Components {
         Self { leader, keys_failed, sealer }
     }
 
-    /// Adds the gRPC services for agents, storage nodes and operators.
+    /// Adds the gRPC services for agents and storage nodes.
     pub fn add_services(&self, routes: Routes, tasks: &TaskSpawner) -> Routes {
         let leader = &self.leader;
-        grpc::add_routes(routes, &OperatorService::new(Arc::clone(leader), tasks.clone()))
+        routes
             .add_service(AgentService::server(Arc::clone(leader), tasks.clone()))
             .add_service(AgentService::streams(Arc::clone(leader), tasks.clone()))
             .add_service(StorageService::server(

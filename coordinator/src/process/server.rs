@@ -44,7 +44,7 @@ pub(super) fn serve(
         .add_service(EnrolmentService::server(Arc::clone(leader), Arc::clone(enroller)));
     let router = server()
         .layer(guard(leader.member().replica().clone()))
-        .add_routes(routes)
+        .add_routes(routes.into_axum_router().fallback(unknown_call).into())
         .add_service(CertificatesService::server(Arc::clone(leader), Arc::clone(enroller)));
     let (done, served) = oneshot::channel();
     let stop = group.token();
@@ -68,4 +68,14 @@ pub(super) fn serve(
         let _ = done.send(result);
     });
     Ok(served)
+}
+
+async fn unknown_call() -> axum::response::Response {
+    let release = env!("CARGO_PKG_VERSION");
+    let message = format!(
+        "the coordinator runs Outrider {release}, which does not have this call; install that \
+         release on this machine"
+    );
+
+    tonic::Status::unimplemented(message).into_http()
 }

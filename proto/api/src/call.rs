@@ -2,6 +2,7 @@
 //! document and the console's types all follow from it.
 
 use std::marker::PhantomData;
+use std::time::Duration;
 
 use outrider_settings::role::UserRole;
 
@@ -20,7 +21,7 @@ use outrider_settings::role::UserRole;
 /// pairs each with the handler `name`. So a call without a fitting handler does not compile.
 macro_rules! calls {
     (
-        $file:ident::$feature:ident;
+        $feature:ident;
         $(
             $(#[doc = $summary:literal])+
             $name:ident: $method:ident $path:literal ($($request:ty)?) -> $answer:ty,
@@ -40,6 +41,7 @@ macro_rules! calls {
                         summary: concat!($($summary),+).trim_start(),
                         role: calls!(@role $role),
                         is_audited: stringify!($method) != "GET",
+                        is_idempotent: stringify!($method) == "GET",
                         ..Declaration::default()
                     };
                     Endpoint::new(declaration$(.$option($($value)?))*)
@@ -51,7 +53,7 @@ macro_rules! calls {
         macro_rules! $feature {
             ($route:ident) => {
                 vec![$($route::new::<{ matches!(stringify!($method).as_bytes(), b"GET") }, _, _>(
-                    $crate::$file::$feature::$name(),
+                    $crate::$feature::$name(),
                     $name,
                 )),*]
             };
@@ -70,18 +72,31 @@ pub(crate) use calls;
 pub struct Endpoint<Request, Answer> {
     pub declaration: Declaration,
     object: String,
+    flag: Option<QueryFlag>,
     types: PhantomData<fn(Request) -> Answer>,
 }
 
 impl<Request, Answer> Endpoint<Request, Answer> {
     pub(crate) fn new(declaration: Declaration) -> Self {
-        Self { declaration, object: String::new(), types: PhantomData }
+        Self { declaration, object: String::new(), flag: None, types: PhantomData }
     }
 
     /// Names the object in the path.
     #[must_use]
     pub fn of(self, object: &str) -> Self {
         Self { object: object.to_owned(), ..self }
+    }
+
+    /// Sets the flag that the call declares.
+    #[must_use]
+    pub fn with(self, flag: QueryFlag) -> Self {
+        Self { flag: Some(flag), ..self }
+    }
+
+    /// The query of a call whose request is its body. Empty, or with its `?`.
+    #[must_use]
+    pub fn flag_query(&self) -> String {
+        self.flag.map(|flag| format!("?{}=true", flag.name)).unwrap_or_default()
     }
 
     /// The path with that object in the place of its parameter.
@@ -91,6 +106,14 @@ impl<Request, Answer> Endpoint<Request, Answer> {
         Vec::from_iter(parts.map(|part| if part.starts_with('{') { &object } else { part }))
             .join("/")
     }
+}
+
+/// `?name=true`, for a call with a body. A leader that does not know the flag ignores it, whereas it
+/// refuses an unknown key. So a flag may only save work.
+#[derive(Debug, Clone, Copy)]
+pub struct QueryFlag {
+    pub name: &'static str,
+    pub description: &'static str,
 }
 
 /// The answer of a call that returns a file, an image or events.
@@ -106,16 +129,29 @@ pub struct Declaration {
     pub summary: &'static str,
     /// The lowest role that may make the call. `None`: it needs no login.
     pub role: Option<UserRole>,
-    pub grpc_calls: &'static [&'static str],
     pub example: Option<&'static str>,
     pub is_audited: bool,
     pub is_cached: bool,
     pub refuses_scoped: bool,
     pub needs_leader: bool,
     pub is_for_any_member: bool,
+    pub is_idempotent: bool,
+    pub needs_certificate: bool,
+    pub has_coded_objections: bool,
+    /// How long the leader may wait for hosts before it answers.
+    pub wait: Duration,
+    pub flag: Option<QueryFlag>,
 }
 
 impl Declaration {
+    /// Who may make the call, as the reference names it: the lowest role, `anybody` or `certificate`.
+    pub fn audience(&self) -> &'static str {
+        match self.needs_certificate {
+            true => "certificate",
+            false => self.role.map_or("anybody", UserRole::as_str),
+        }
+    }
+
     /// Refuses callers that are scoped to groups, because the operation looks at all VMs.
     pub(crate) fn unscoped(self) -> Self {
         Self { refuses_scoped: true, ..self }
@@ -136,14 +172,38 @@ impl Declaration {
         Self { is_for_any_member: true, ..self }
     }
 
-    /// Needs no audit entry although it is no `GET`, such as a preview.
+    /// Needs no audit entry when it changes nothing: a preview, or a call that clients repeat while
+    /// they wait.
     pub(crate) fn unaudited(self) -> Self {
         Self { is_audited: false, ..self }
     }
 
-    /// The released gRPC calls that do the same, as `Service.Method`.
-    pub(crate) fn grpc(self, grpc_calls: &'static [&'static str]) -> Self {
-        Self { grpc_calls, ..self }
+    /// Lets a client repeat the call when its outcome is unknown. Any other call might be carried
+    /// out twice, or be refused although it has succeeded.
+    pub(crate) fn idempotent(self) -> Self {
+        Self { is_idempotent: true, ..self }
+    }
+
+    /// Refuses users and API tokens, because the call hands out keys, or what is bound to an
+    /// operator's certificate.
+    pub(crate) fn certificate_only(self) -> Self {
+        Self { needs_certificate: true, ..self }
+    }
+
+    /// Gives an objection without a code of its own the general one, so that a command exits with 3
+    /// (refused) and not with 1.
+    pub(crate) fn coded_objections(self) -> Self {
+        Self { has_coded_objections: true, ..self }
+    }
+
+    /// Makes clients and followers wait so much longer for the answer.
+    pub(crate) fn waits(self, wait: Duration) -> Self {
+        Self { wait, ..self }
+    }
+
+    /// Lets the caller set this flag beside the body.
+    pub(crate) fn flag(self, flag: QueryFlag) -> Self {
+        Self { flag: Some(flag), ..self }
     }
 
     /// A body or a query, for the reference.

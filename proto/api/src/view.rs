@@ -1,7 +1,6 @@
-//! Declares an object together with its conversion from a gRPC message.
+//! Declares an object together with its conversion from a message that members exchange.
 
 use outrider_proto::rpc;
-use outrider_settings::policy::BackupPolicy;
 
 use crate::text;
 
@@ -15,7 +14,8 @@ macro_rules! view {
         }
     ) => {
         $(#[$attribute])*
-        #[derive(Debug, Clone, serde::Serialize, utoipa::ToSchema)]
+        #[derive(Debug, Clone, Default, PartialEq)]
+        #[derive(serde::Serialize, serde::Deserialize, utoipa::ToSchema)]
         pub struct $name {
             $($(#[$field_attribute])* pub $field: $type,)*
         }
@@ -81,11 +81,5 @@ impl<Field, T: FromField<Field>> FromField<Vec<Field>> for Vec<T> {
 impl FromField<Option<rpc::VmKey>> for String {
     fn from_field(field: &Option<rpc::VmKey>) -> Self {
         text::vm_key(field.as_ref())
-    }
-}
-
-impl FromField<rpc::Policy> for BackupPolicy {
-    fn from_field(field: &rpc::Policy) -> Self {
-        field.into()
     }
 }

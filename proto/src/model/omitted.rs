@@ -68,14 +68,6 @@ impl rpc::Point {
     }
 }
 
-impl rpc::Job {
-    /// The disks that the job's point lacks.
-    #[must_use]
-    pub fn omitted_disks(&self) -> Vec<OmittedDisk> {
-        self.omitted.iter().map(Into::into).collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -128,14 +128,6 @@ impl rpc::Point {
     }
 }
 
-impl rpc::Vm {
-    /// Its kind. One that this release does not know counts as a VM.
-    #[must_use]
-    pub fn workload_kind(&self) -> WorkloadKind {
-        WorkloadKind::named(&self.kind).unwrap_or(WorkloadKind::Vm)
-    }
-}
-
 impl VmGuid {
     /// The id of the volumes of a host's own machine, or of the shared disk with this name.
     #[must_use]

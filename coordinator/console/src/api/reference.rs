@@ -2,7 +2,6 @@
 
 use std::fmt::Write;
 
-use outrider_settings::role::UserRole;
 use utoipa::openapi::{RefOr, Schema};
 
 use crate::http::openapi::ERRORS;
@@ -50,7 +49,7 @@ fn row(route: &Route) -> String {
         "| `{} {}` | {} | {}{} | {} |\n",
         route.method,
         route.full_path(),
-        route.role.map_or("anybody", UserRole::as_str),
+        route.audience(),
         route.summary,
         if route.refuses_scoped { "†" } else { "" },
         fields.join(", ")

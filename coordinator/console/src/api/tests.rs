@@ -11,80 +11,17 @@ use crate::auth::caller::Caller;
 use crate::http::dispatch::authorize;
 use crate::http::output::SchemaSet;
 
-/// The gRPC services that are not for operators.
-const INTERNAL_SERVICES: [&str; 10] = [
-    "Agent",
-    "Discovery",
-    "Streams",
-    "StorageRegistry",
-    "Raft",
-    "Enrolment",
-    "Certificates",
-    "Passing",
-    "Retrievals",
-    "Pulls",
-];
-
-/// The operator's gRPC calls that have no route, with the reason.
-const GRPC_ONLY: [(&str, &str); 3] = [
-    (
-        "Operator.ReadAccess",
-        "hands out encryption keys, and a ticket that is bound to a certificate",
-    ),
-    (
-        "Imports.BeginImport",
-        "hands out encryption keys, and a ticket that is bound to a certificate",
-    ),
-    ("Imports.CommitImport", "takes the receipts for data that was sent with such a ticket"),
-];
-
-/// The gRPC calls of operators in a schema, as `Service.Method`.
-fn operators_calls(schema: &str) -> BTreeSet<&str> {
-    let calls =
-        schema.lines().filter_map(|line| line.strip_prefix("rpc outrider.v1.")?.split('(').next());
-    let is_internal =
-        |call: &&str| INTERNAL_SERVICES.contains(&call.split('.').next().unwrap_or_default());
-    calls.filter(|call| !is_internal(call)).collect()
-}
-
 #[test]
-fn operators_have_the_released_grpc_calls_and_no_new_ones() {
-    macro_rules! signatures {
-        ($($service:ident {$(
-            $method:ident = $operation:ident($request:ident) -> $reply:ident, $delivery:ident
-            $(, waits_for_hosts: $waits:expr)?;
-        )*})*) => {
-            [$($(concat!(
-                "rpc outrider.v1.", stringify!($service), ".", stringify!($method),
-                "(outrider.v1.", stringify!($request), ") returns outrider.v1.", stringify!($reply)
-            ),)*)*]
-        };
-    }
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden");
-    let read = |release| std::fs::read_to_string(golden.join(release).join("protobuf.txt"));
-    let released = ["0.1.0", "0.2.0", "0.3.0"].map(|it| read(it).expect("golden")).concat();
+fn grpc_is_only_for_members() {
+    let calls = outrider_proto::rpc::SCHEMA.lines();
+    let services =
+        calls.filter_map(|line| line.strip_prefix("rpc outrider.v1.")?.split('.').next());
+
     assert_eq!(
-        operators_calls(outrider_proto::rpc::SCHEMA),
-        operators_calls(&released),
-        "declare a new call with `calls!`; CONTRIBUTING.md explains it"
-    );
-    let unary = outrider_api::grpc_calls!(signatures);
-    for signature in unary {
-        assert!(released.lines().any(|line| line == signature), "{signature}");
-    }
-    let served = unary.join("\n") + "\nrpc outrider.v1.Operator.WatchJobs(";
-    assert_eq!(operators_calls(&served), operators_calls(&released));
-}
-
-#[test]
-fn every_grpc_call_of_operators_has_a_route_or_a_reason() {
-    let calls = operators_calls(outrider_proto::rpc::SCHEMA);
-    let routed = routes().flat_map(|route| route.grpc_calls).copied();
-    let covered: BTreeSet<&str> = routed.chain(GRPC_ONLY.map(|(call, _)| call)).collect();
-    let differences: Vec<_> = calls.symmetric_difference(&covered).collect();
-    assert!(
-        differences.is_empty(),
-        "no route names these in `grpc(..)`, or they do not exist: {differences:?}"
+        Vec::from_iter(BTreeSet::from_iter(services)).join(" "),
+        "Agent Certificates Discovery Enrolment Passing Pulls Raft Retrievals \
+         StorageRegistry Streams",
+        "declare a call of operators with `calls!`; CONTRIBUTING.md explains it"
     );
 }
 
@@ -105,6 +42,7 @@ fn each_role_below_admin_may_make_these_changes_and_no_others() {
     let restores = "DELETE /orphans/kept-disks/{job}, \
                     POST /files/restore, POST /jobs/{job}/discard, POST /restores, POST /restores/bulk, \
                     POST /restores/bulk/confirm, POST /restores/bulk/plan, \
+                    POST /restores/bulk/points, \
                     POST /restores/disk, POST /restores/plan, POST /rollbacks, \
                     POST /rollbacks/bulk, POST /rollbacks/bulk/plan, POST /rollbacks/plan, \
                     POST /standbys/operations, \
@@ -148,6 +86,7 @@ fn a_scoped_user_may_not_use_operations_that_look_at_all_vms() {
             "POST /restores/bulk",
             "POST /restores/bulk/confirm",
             "POST /restores/bulk/plan",
+            "POST /restores/bulk/points",
             "POST /retention/preview",
             "POST /rollbacks/bulk",
             "POST /rollbacks/bulk/plan",

@@ -24,6 +24,7 @@ pub(crate) struct Caller {
     pub(crate) scope: Scope,
     /// `None` for an API token and a certificate.
     pub(crate) session: Option<OpenSession>,
+    pub(crate) has_certificate: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,9 +67,15 @@ impl Caller {
         subject.is_some_and(ExternalSubject::is_of_directory)
     }
 
-    /// An operator who calls through gRPC with a certificate.
+    /// An operator who calls on the gRPC port with a certificate.
     pub(crate) fn with_certificate(name: String) -> Self {
-        Self { name, role: UserRole::Admin, scope: Scope::default(), session: None }
+        Self {
+            name,
+            role: UserRole::Admin,
+            scope: Scope::default(),
+            session: None,
+            has_certificate: true,
+        }
     }
 
     /// A scoped caller is never an administrator, whatever the state says.
@@ -79,7 +86,13 @@ impl Caller {
         session: Option<OpenSession>,
     ) -> Self {
         let highest = if groups.is_empty() { UserRole::Admin } else { UserRole::RestoreOperator };
-        Self { name, role: role.min(highest), scope: Scope(groups.clone()), session }
+        Self {
+            name,
+            role: role.min(highest),
+            scope: Scope(groups.clone()),
+            session,
+            has_certificate: false,
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use axum::routing::{MethodFilter, on};
 use outrider_coordinator::access::actor::{Actor, acting, noticing_entries};
+use outrider_coordinator::api::operator::CallerCertificate;
 use outrider_proto::error_code::{NOT_LOGGED_IN, ROLE_TOO_LOW};
 
 use super::call::Call;
@@ -18,9 +19,6 @@ use crate::auth::csrf;
 use crate::console::Console;
 use crate::error::{ApiError, ApiResult};
 
-pub(crate) fn max_body_bytes(uri: &axum::http::Uri) -> usize {
-    if uri.path() == "/api/v1/settings" { 1 << 20 } else { 64 << 10 }
-}
 /// Header of a request that follows an event, and may share its answer with other pages.
 const REFRESH_HEADER: &str = "x-outrider-refresh";
 
@@ -31,8 +29,8 @@ pub(crate) struct RequestOrigin {
     pub(crate) from: String,
     /// Answer from this member's state, even if it may be out of date.
     pub(crate) stale: bool,
-    /// The operator who calls by certificate.
-    pub(crate) by: Option<String>,
+    /// Of an operator who calls on the gRPC port.
+    pub(crate) certificate: Option<CallerCertificate>,
 }
 
 pub(crate) fn router(
@@ -66,16 +64,19 @@ async fn dispatch(
     request: Request,
 ) -> ApiResult<Response> {
     let (mut parts, body) = request.into_parts();
-    // The body is already in memory, and its size is limited.
-    let body = to_bytes(body, max_body_bytes(&parts.uri))
+    // The body is already in memory, and the port at which it arrived has limited its size.
+    let body = to_bytes(body, usize::MAX)
         .await
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
     // Clients commonly send a `DELETE` without a body.
     let body = if body.is_empty() && parts.method == Method::DELETE { "{}".into() } else { body };
     let parameters = RawPathParams::from_request_parts(&mut parts, &()).await;
     let parameters = parameters.map_err(|error| ApiError::bad_request(error.body_text()))?;
-    let RequestOrigin { from, stale, by } = parts.extensions.remove().unwrap_or_default();
-    let caller = by.map(Caller::with_certificate).or_else(|| console.authenticate(&parts.headers));
+    let RequestOrigin { from, stale, certificate } = parts.extensions.remove().unwrap_or_default();
+    let caller = match &certificate {
+        Some(certificate) => Some(Caller::with_certificate(certificate.member.clone())),
+        None => console.authenticate(&parts.headers),
+    };
     tracing::debug!(method = %route.method, path = route.path, from, "HTTP API call");
     authorize(route, caller.as_ref())?;
     if parts.method != Method::GET {
@@ -88,12 +89,16 @@ async fn dispatch(
         route.is_cached && !is_export && !stale && parts.headers.contains_key(REFRESH_HEADER);
     let scope = caller.as_ref().map(|caller| caller.scope.clone()).unwrap_or_default();
     let name = caller.as_ref().map(|caller| caller.name.clone()).unwrap_or_default();
+    let operator = match certificate {
+        Some(certificate) => console.operator.with_certificate(certificate),
+        None => console.operator.on_behalf_of(name.clone()),
+    };
     let call = Call {
         console: Arc::clone(&console),
         caller,
         from: from.clone(),
         headers: parts.headers,
-        operator: console.operator.on_behalf_of(name.clone()),
+        operator,
         parameters: parameters
             .iter()
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -106,7 +111,7 @@ async fn dispatch(
         route.role.is_some() && !route.is_for_any_member && (!stale || route.needs_leader);
     let answer = Box::pin(async {
         if needs_current_state {
-            console.operator.confirm_leadership().await?;
+            call.operator.confirm_leadership().await?;
         }
         acting(actor, run_audited(route, call)).await
     });
@@ -117,19 +122,22 @@ async fn dispatch(
     }
 }
 
-/// Each change of the state has its own audit entry. A call that succeeds without one gets it here.
+/// Each change of the state has its own audit entry. A call that succeeds without one gets it here,
+/// with the first clause of its summary as the action.
 async fn run_audited(route: &Route, call: Call) -> ApiResult<Response> {
     let is_dry_run = || {
         super::body::parse(&call.body).is_ok_and(|body: serde_json::Value| body["dry_run"] == true)
     };
-    // Operations that also serve gRPC write their entries themselves, so that both ways agree.
-    if !route.is_audited || !route.grpc_calls.is_empty() || is_dry_run() {
+    if !route.is_audited || is_dry_run() {
         return (route.run)(call).await;
     }
-    let (operator, what) = (call.operator.clone(), format!("{} {}", route.method, call.uri.path()));
+    let operator = call.operator.clone();
+    let action = route.summary.split(';').next().unwrap_or_default();
+    let object = call.parameters.first().map(|(_, value)| value.clone()).unwrap_or_default();
+
     let (answer, has_entry) = noticing_entries((route.run)(call)).await;
     if answer.is_ok() && !has_entry {
-        operator.note("call", &what).await?;
+        operator.note(action, &object).await?;
     }
     answer
 }
@@ -137,7 +145,7 @@ async fn run_audited(route: &Route, call: Call) -> ApiResult<Response> {
 /// Checks whether the caller may use the route.
 pub(crate) fn authorize(route: &Route, caller: Option<&Caller>) -> ApiResult<()> {
     let Some(needed) = route.role else { return Ok(()) };
-    let Some(Caller { name, role, scope, .. }) = caller else {
+    let Some(Caller { name, role, scope, has_certificate, .. }) = caller else {
         return Err(ApiError::new(
             &NOT_LOGGED_IN,
             "not logged in, or the session or token has expired",
@@ -147,6 +155,11 @@ pub(crate) fn authorize(route: &Route, caller: Option<&Caller>) -> ApiResult<()>
     if *role < needed {
         let message = format!("{name} has the role {role}, and this needs {needed}: {summary}");
         return Err(ApiError::new(&ROLE_TOO_LOW, message));
+    }
+    if route.needs_certificate && !has_certificate {
+        let message =
+            format!("{name} has no operator's certificate, and this needs one: {summary}");
+        return Err(ApiError::new(&ROLE_TOO_LOW, message).hint("Use the command line."));
     }
     if route.refuses_scoped && scope.is_confined() {
         let message =

@@ -1,7 +1,6 @@
 //! Derives the OpenAPI 3.1 document from the routes.
 
-use outrider_api::general::ErrorAnswer;
-use outrider_settings::role::UserRole;
+use outrider_api::ErrorAnswer;
 use utoipa::openapi::extensions::ExtensionsBuilder;
 use utoipa::openapi::path::{
     Operation, OperationBuilder, Parameter, ParameterBuilder, ParameterIn,
@@ -57,8 +56,9 @@ pub(crate) fn document(groups: &[RouteGroup]) -> OpenApi {
             );
         }
     }
-    let description = "The HTTP API of Outrider's coordinators. `x-role` is the lowest role that may make a call, \
-                       `x-grpc` names the gRPC calls that do the same.";
+    let description = "The HTTP API of Outrider's coordinators. `x-role` is the lowest role that \
+                       may make a call; `certificate` marks the calls that only the command line \
+                       makes, with an operator's certificate.";
     let info = InfoBuilder::new().title("Outrider").version("1").description(Some(description));
     let mut document = OpenApi::new(info.build(), paths);
     document.components = Some(components(schemas));
@@ -86,11 +86,7 @@ fn components(mut schemas: SchemaSet) -> Components {
 
 fn operation(tag: &str, route: &Route, schemas: &mut SchemaSet) -> Operation {
     let Signature { input, output, .. } = (route.signature)(schemas);
-    let mut extensions =
-        ExtensionsBuilder::new().add("x-role", route.role.map_or("anybody", UserRole::as_str));
-    if !route.grpc_calls.is_empty() {
-        extensions = extensions.add("x-grpc", route.grpc_calls);
-    }
+    let extensions = ExtensionsBuilder::new().add("x-role", route.audience());
     let mut operation = OperationBuilder::new()
         .tag(tag)
         .operation_id(Some(operation_id(route)))
@@ -113,6 +109,7 @@ fn operation(tag: &str, route: &Route, schemas: &mut SchemaSet) -> Operation {
                 .ok();
         let body = RequestBodyBuilder::new().required(Some(Required::True)).content(JSON, content);
         operation = operation.request_body(Some(body.build()));
+        parameters.extend(route.flag.map(flag_parameter));
     }
     operation = parameters.into_iter().fold(operation, OperationBuilder::parameter);
 
@@ -144,6 +141,13 @@ fn content(schema: Option<&str>) -> Content {
         Some(name) => Content::new(Some(Ref::from_schema_name(name))),
         None => Content::new(Some(Object::with_type(SchemaType::AnyValue))),
     }
+}
+
+fn flag_parameter(flag: outrider_api::call::QueryFlag) -> Parameter {
+    let parameter = ParameterBuilder::new().name(flag.name).parameter_in(ParameterIn::Query);
+    let schema = ObjectBuilder::new().schema_type(Type::Boolean);
+
+    parameter.description(Some(flag.description)).schema(Some(schema)).build()
 }
 
 fn path_parameters(path: &str) -> Vec<Parameter> {

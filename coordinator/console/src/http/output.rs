@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
+use axum::body::Body;
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
+use futures::TryStreamExt;
+use futures::stream::BoxStream;
 use outrider_api::call::NotJson;
 use outrider_coordinator::leader::Screenshot;
 use serde::Serialize;
+use tonic::Status;
 use utoipa::ToSchema;
 use utoipa::openapi::{RefOr, Schema};
 
@@ -15,6 +19,7 @@ use super::download::attachment;
 use super::spreadsheet::Spreadsheet;
 
 pub(crate) const JSON: &str = "application/json";
+const JSON_LINES: &str = "application/x-ndjson";
 pub(crate) const BINARY: &str = "application/octet-stream";
 
 /// The media types of an answer, each with the name of its schema if it has one.
@@ -52,6 +57,25 @@ impl<T: Serialize + ToSchema> Output for T {
 
     fn describe(schemas: &mut SchemaSet) -> MediaTypes {
         vec![(JSON, Some(schemas.add::<T>()))]
+    }
+}
+
+/// Objects that arrive over time, each as one line of JSON.
+pub(crate) struct JsonLines<T>(pub(crate) BoxStream<'static, Result<T, Status>>);
+
+impl<T: Serialize + ToSchema + 'static> Output for JsonLines<T> {
+    type Json = NotJson;
+
+    fn respond(self) -> Response {
+        let lines = self.0.map_ok(|object| {
+            serde_json::to_string(&object).expect("the keys of answers are text") + "\n"
+        });
+
+        ([(header::CONTENT_TYPE, JSON_LINES)], Body::from_stream(lines)).into_response()
+    }
+
+    fn describe(schemas: &mut SchemaSet) -> MediaTypes {
+        vec![(JSON_LINES, Some(schemas.add::<T>()))]
     }
 }
 
@@ -101,7 +125,7 @@ impl<T: Output> Output for JsonOrCsv<T> {
 pub(crate) struct FileDownload {
     pub(crate) name: String,
     pub(crate) size: Option<u64>,
-    pub(crate) body: axum::body::Body,
+    pub(crate) body: Body,
 }
 
 impl Output for FileDownload {

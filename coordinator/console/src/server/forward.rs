@@ -10,7 +10,6 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use futures::StreamExt;
-use outrider_api::restores::MAX_PLAN_TIME;
 use outrider_coordinator::leader::Leader;
 use outrider_proto::error_code::NO_LEADER;
 use outrider_proto::rpc;
@@ -19,6 +18,7 @@ use parking_lot::Mutex;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use crate::api;
 use crate::error::{ApiError, ApiResult};
 
 /// The leader counts as lost if it does not start to answer within this time. The slowest call
@@ -63,8 +63,8 @@ impl Forwarder {
             let first = answer.message().await?;
             Ok::<_, Status>((first.ok_or_else(|| Status::unavailable("an empty answer"))?, answer))
         };
-        let is_plan = parts.uri.path().ends_with("/plan");
-        let timeout = if is_plan { ANSWER_TIMEOUT + MAX_PLAN_TIME } else { ANSWER_TIMEOUT };
+        let route = api::routes().find(|route| route.full_path() == parts.uri.path());
+        let timeout = ANSWER_TIMEOUT + route.map_or(Duration::ZERO, |route| route.wait);
         let (first, rest) = match tokio::time::timeout(timeout, call).await {
             Ok(Ok(answered)) => answered,
             Ok(Err(status)) => return Err(lost(status.message().to_owned())),

@@ -7,14 +7,14 @@ use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use tower::ServiceExt;
 
 use super::forward::Forwarder;
 use crate::console::Console;
-use crate::error::{ApiError, ApiResult, Leaderless};
-use crate::http::dispatch::{self, RequestOrigin, max_body_bytes};
+use crate::error::{ApiError, ApiResult, Transient};
+use crate::http::dispatch::{self, RequestOrigin};
 use crate::{api, assets};
 
 /// Time limit for receiving a body.
@@ -78,12 +78,13 @@ impl Site {
         } else {
             let origin = RequestOrigin { from: from.clone(), ..RequestOrigin::default() };
             let response = self.answer_locally(parts.clone(), body.clone(), origin).await;
-            let leaderless = response.extensions().get::<Leaderless>().is_some();
+            let leaderless =
+                response.extensions().get::<Transient>().is_some_and(Transient::is_leaderless);
             if !leaderless || parts.method != Method::GET {
                 return response;
             }
         }
-        let origin = RequestOrigin { from, stale: true, by: None };
+        let origin = RequestOrigin { from, stale: true, certificate: None };
         let mut response = self.answer_locally(parts, body, origin).await;
         response.headers_mut().insert(STALE_HEADER, HeaderValue::from(self.console.stale_since()));
         response
@@ -103,6 +104,10 @@ impl Site {
             Err(never) => match never {},
         }
     }
+}
+
+fn max_body_bytes(uri: &Uri) -> usize {
+    if uri.path() == "/api/v1/settings" { 4 << 20 } else { 64 << 10 }
 }
 
 /// Reads the whole body. Fails if it is too long or too slow.

@@ -1,9 +1,11 @@
-//! The gRPC service that carries HTTP requests: those that followers forward, and those of the few
-//! commands that use the HTTP API with the operator's certificate.
+//! The gRPC service that carries HTTP requests: those that followers forward, and those of the
+//! command line, which calls with an operator's certificate.
 
-use axum::http::Request;
+use axum::http::{HeaderValue, Request};
 use axum::response::Response;
 use futures::StreamExt;
+use outrider_api::RELEASE_HEADER;
+use outrider_coordinator::api::operator::CallerCertificate;
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
@@ -16,8 +18,11 @@ use tonic::Status;
 
 use super::forward::{from_wire, to_wire};
 use super::site::Site;
+use crate::error::Transient;
 use crate::http::dispatch::RequestOrigin;
 
+/// Largest request. The commit of an import carries the receipts of all its windows.
+const MAX_REQUEST_BYTES: usize = 96 << 20;
 /// Largest part of a body in one message.
 const MAX_PART_BYTES: usize = 256 << 10;
 /// Parts that wait for a slow reader.
@@ -32,7 +37,7 @@ pub(crate) struct TunnelService {
 
 impl TunnelService {
     pub(crate) fn server(site: Site, tasks: TaskSpawner) -> PassingServer<Self> {
-        PassingServer::new(Self { site, tasks })
+        PassingServer::new(Self { site, tasks }).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 }
 
@@ -44,17 +49,15 @@ impl Passing for TunnelService {
         &self,
         request: tonic::Request<rpc::PassRequest>,
     ) -> Result<tonic::Response<Self::PassStream>, Status> {
-        let by = caller(&request)?;
-        let member = self.site.console.leader.member();
-        if let Some(leader) = member.other_leader() {
+        let certificate = operator_certificate(&request)?;
+        if certificate.is_none()
+            && let Some(leader) = self.site.console.leader.member().other_leader()
+        {
             return Err(not_leader(leader));
         }
-        // An operator's client waits out an election only if the refusal is a gRPC status.
-        if by.is_some() && member.confirm_leadership().await.is_err() {
-            return Err(not_leader(String::new()));
-        }
+
         // Other coordinators name the client's address; an operator is the client.
-        let address = request.remote_addr().filter(|_| by.is_some());
+        let address = request.remote_addr().filter(|_| certificate.is_some());
         let address = address.map(|address| address.ip().to_canonical().to_string());
         let r = request.into_inner();
         let mut passed = Request::builder().method(r.method.as_str()).uri(r.uri);
@@ -67,8 +70,19 @@ impl Passing for TunnelService {
             ))
         })?;
         let (parts, ()) = passed.into_parts();
-        let origin = RequestOrigin { from: address.unwrap_or(r.from), stale: false, by };
-        let response = self.site.answer_locally(parts, r.body.into(), origin).await;
+        let is_operator = certificate.is_some();
+        let origin = RequestOrigin { from: address.unwrap_or(r.from), stale: false, certificate };
+        let mut response = self.site.answer_locally(parts, r.body.into(), origin).await;
+
+        if is_operator {
+            // The client follows the leader, and waits out an election, by the status.
+            if let Some(Transient(status)) = response.extensions_mut().remove() {
+                return Err(status);
+            }
+            let release = HeaderValue::from_static(env!("CARGO_PKG_VERSION"));
+            response.headers_mut().insert(RELEASE_HEADER, release);
+        }
+
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_PARTS);
         let stop = self.tasks.token();
         self.tasks.spawn("pass", async move {
@@ -82,11 +96,13 @@ impl Passing for TunnelService {
     }
 }
 
-/// The operator who makes a call by certificate. `None`: another coordinator forwards it.
-fn caller<T>(request: &tonic::Request<T>) -> Result<Option<String>, Status> {
+/// `None`: another coordinator forwards the call.
+fn operator_certificate<T>(
+    request: &tonic::Request<T>,
+) -> Result<Option<CallerCertificate>, Status> {
     match caller::require(request, Role::Operator) {
-        Ok(operator) => Ok(Some(operator.to_string())),
-        Err(_) => caller::require(request, Role::Coordinator).map(|_| None),
+        Ok(_) => Ok(CallerCertificate::by(request)),
+        Err(refusal) => caller::require(request, Role::Coordinator).map(|_| None).or(Err(refusal)),
     }
 }
 
@@ -103,9 +119,14 @@ async fn send(response: Response, sender: &mpsc::Sender<Result<rpc::PassReply, S
     }
     let mut body = body.into_data_stream();
     while let Some(part) = body.next().await {
-        let Ok(part) = part else {
-            let _ = sender.send(Err(Status::data_loss("the answer broke off"))).await;
-            return;
+        let part = match part {
+            Ok(part) => part,
+            Err(error) => {
+                let failure = Status::try_from_error(error.into_inner());
+                let failure = failure.unwrap_or_else(|_| Status::data_loss("the answer broke off"));
+                let _ = sender.send(Err(failure)).await;
+                return;
+            }
         };
         for part in part.chunks(MAX_PART_BYTES) {
             let reply = rpc::PassReply { body: part.to_vec(), ..rpc::PassReply::default() };
