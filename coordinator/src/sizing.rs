@@ -3,6 +3,8 @@
 //! bench year` removes recovery points and collects garbage as the leader does. In both, the
 //! same code decides that serves real states.
 
+mod pages;
+
 use std::time::{Duration, Instant};
 
 use jiff::tz::TimeZone;
@@ -23,6 +25,7 @@ use outrider_state::points::ancestry::{Ancestry, LinePosition};
 use outrider_state::retention::policy::{RetentionCandidate, RetentionVerdict, judge};
 use outrider_state::{Change, Command, State};
 
+pub use self::pages::PageCosts;
 use crate::leader::backup;
 
 /// A generated state.

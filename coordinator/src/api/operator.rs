@@ -41,7 +41,8 @@ pub use visible::VisibleState;
 
 pub(crate) use self::groups::view::policy as policy_view;
 pub(crate) use self::points::read_access::read_access;
-pub(crate) use self::points::view::point as point_view;
+pub(crate) use self::points::view::{point as point_view, recovery_point};
+pub(crate) use self::targets::listing::page as page_of_copies;
 pub use super::guard::CallerCertificate;
 use crate::access::actor::{noted, scope};
 use crate::access::wording;

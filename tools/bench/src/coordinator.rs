@@ -185,6 +185,8 @@ fn synthetic_state(args: &Args) -> Vec<Measurement> {
     let state = MadeUp::new(args.vms, args.hosts, args.points);
     let used = before.map(memory::peak_above).unwrap_or_default();
     let costs = state.costs();
+    let pages = state.page_costs();
+    let small_pages = MadeUp::new(args.vms, args.hosts, args.points.div_ceil(100)).page_costs();
     let things = u64::from(args.vms) * u64::from(args.points.max(1));
     vec![
         Measurement::plain(
@@ -214,7 +216,23 @@ fn synthetic_state(args: &Args) -> Vec<Measurement> {
             costs.decide_queued,
             Some(SCHEDULING_GOAL),
         ),
+        growth("synthetic state: a page of points", pages.points, small_pages.points),
+        growth(
+            "synthetic state: the same for a scoped user",
+            pages.scoped_points,
+            small_pages.scoped_points,
+        ),
+        growth("synthetic state: a page of off-site copies", pages.copies, small_pages.copies),
     ]
+}
+
+/// Compares a time with that in a state with a hundredth of the points, but at least one for each VM.
+fn growth(name: &'static str, time: Duration, small_time: Duration) -> Measurement {
+    let seconds = time.as_secs_f64();
+    let ratio = seconds / small_time.as_secs_f64().max(1e-9);
+    let text = format!("{:.2} ms, {ratio:.1} times that of a small state", seconds * 1e3);
+
+    Measurement::plain(name, text, Facts::Growth { seconds, ratio })
 }
 
 /// Latency of syncs to the coordinators' disk without other load.

@@ -7,6 +7,7 @@ use serde::Serialize;
 #[serde(untagged)]
 pub(crate) enum Facts {
     Time { seconds: f64 },
+    Growth { seconds: f64, ratio: f64 },
     Bytes { bytes: u64 },
     Rate { per_second: f64 },
     Latency { p50: f64, p99: f64, count: usize },

@@ -1,7 +1,7 @@
 //! Shows and changes off-site targets, their policies and their copies, for operators.
 
 mod copies;
-mod listing;
+pub(super) mod listing;
 pub(super) mod losses;
 mod policies;
 mod pulls;

@@ -56,7 +56,7 @@ pub(super) fn of_points(
     api::OffsitePointList::oldest_first(rows(state, target, &positions))
 }
 
-fn page(
+pub(crate) fn page(
     state: &State,
     target: &Target,
     query: &api::OffsitePointQuery,
