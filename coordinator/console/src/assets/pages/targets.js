@@ -16,6 +16,10 @@ import { t, word } from "../texts.js";
 
 /** The newest copies are listed; a VM's name narrows the list. */
 const MAX_ROWS = 200;
+/** The largest page, so that the copies of a VM are usually on one. */
+const MAX_ROWS_OF_VM = 1000;
+/** A target with more copies is listed in pages, and the coordinator searches it. */
+const MAX_LOADED_COPIES = 2000;
 const POLL_INTERVAL = 5000;
 const LEVELS = { failing: "bad", damaged: "bad", failed: "bad", disconnected: "warn", paused: "warn", working: "busy", running: "busy" };
 
@@ -88,11 +92,10 @@ function repositories(/** @type {Api.Target} */ target) {
 
 const restoreLink = (vm, point) => may("restore-operator") && h("a", { class: "button", href: `#/restore/${encodeURIComponent(vm)}${query({ point })}` }, t("restore"));
 
-function activity(/** @type {Api.Target} */ { jobs, retrievals }, /** @type {Api.OffsitePoint[]} */ points) {
+function activity(/** @type {Api.Target} */ { jobs, retrievals }) {
   const job = (one) => h("li", null, badge("busy", word("targets.job", one.kind)), ` ${one.vm_name} `, h("span", { class: "quiet" }, `${bytes(one.done_bytes)} · ${duration(one.running_ms)}`));
-  const vmOf = (one) => points.find((point) => point.point_id === one.point_id)?.vm ?? one.vm_name;
   const retrieval = (one) =>
-    h("li", null, one.failure ? problem({ level: "bad", what: `${one.vm_name}: ${one.failure}` }) : [badge("good", t("targets.retrieved", { name: one.vm_name })), " ", restoreLink(vmOf(one), one.retrieved_as)]);
+    h("li", null, one.failure ? problem({ level: "bad", what: `${one.vm_name}: ${one.failure}` }) : [badge("good", t("targets.retrieved", { name: one.vm_name })), " ", restoreLink(one.vm || one.vm_name, one.retrieved_as)]);
   const waiting = (one) => h("li", null, badge("warn", t("targets.waitsForDisk", { name: one.vm_name, disks: one.waits_for_disks.join(", ") })));
   const rows = [...jobs.map(job), ...retrievals.filter((one) => one.waits_for_disks.length > 0).map(waiting), ...retrievals.filter((one) => one.state !== "running").map(retrieval)];
   return rows.length > 0 && [h("h2", null, t("targets.activity")), h("ul", { class: "rows" }, rows)];
@@ -111,7 +114,10 @@ function deleteCopies(/** @type {Api.Target} */ target, /** @type {Api.OffsitePo
   return confirm({ title: t("targets.deleteTitle", { n: points.length }), text: t("targets.deleteText", { n: last }), name: target.name, yes: t("delete"), submit });
 }
 
-function copies(/** @type {Api.Target} */ target, /** @type {Api.OffsitePoint[]} */ points, vm) {
+const copyCount = (/** @type {Api.Target} */ target) => sum(target.repositories, "points");
+
+function copies(/** @type {Api.Target} */ target, /** @type {Api.OffsitePointList} */ { points, next }, /** @type {URLSearchParams} */ address) {
+  const vm = address.get("vm") ?? "";
   const use = (point) => (point.in_fabric ? restoreLink(point.vm, point.point_id) : may("restore-operator") && change(t("targets.retrieve"), () => retrieve(target, point)));
   /** @type {Column<Api.OffsitePoint>[]} */
   const columns = [
@@ -133,11 +139,22 @@ function copies(/** @type {Api.Target} */ target, /** @type {Api.OffsitePoint[]}
     location.hash = `#${targetPath(target.name)}${query({ vm: event.target.vm.value.trim() })}`;
   };
   const search = h("form", { class: "inline", onsubmit: find }, h("input", { type: "search", name: "vm", value: vm, placeholder: t("workload"), "aria-label": t("workload") }), h("button", { type: "submit" }, t("targets.find")));
+  const title = [h("h2", null, t("targets.copies")), copyCount(target) > 0 && search];
+
+  if (copyCount(target) > MAX_LOADED_COPIES) {
+    const turn = (text, after) => h("a", { class: "button", href: `#${targetPath(target.name)}${query({ vm, after })}` }, text);
+    return [
+      title,
+      h("p", { class: "quiet" }, t("targets.paged", { n: copyCount(target) })),
+      points.length ? table(columns, points.toSorted((a, b) => a.vm.localeCompare(b.vm) || b.taken_unix_ms - a.taken_unix_ms), options) : h("p", { class: "quiet" }, t("noRows")),
+      h("p", { class: "buttons" }, address.has("after") && turn(t("targets.firstPage"), ""), next && turn(t("next"), next)),
+    ];
+  }
+
   // A base backup takes its log along, so that is listed only on request.
   const found = points.filter((point) => (vm || point.state === "damaged" || !point.vm_name.endsWith(".wal")) && point.vm_name.toLowerCase().includes(vm.toLowerCase()));
   return [
-    h("h2", null, t("targets.copies")),
-    points.length > 0 && search,
+    title,
     found.length ? table(columns, found.slice(-MAX_ROWS).reverse(), options) : h("p", { class: "quiet" }, t(points.length ? "noRows" : "targets.noCopies")),
     found.length > MAX_ROWS && h("p", { class: "quiet" }, t("targets.newestOf", { shown: MAX_ROWS, n: found.length })),
   ];
@@ -169,12 +186,15 @@ function followJobs(/** @type {Api.Target} */ { jobs, policies: all, retrievals,
 
 export const target = definePage({
   topics: ["targets", "alarms", "points"],
-  async load({ target: name }) {
-    const [found, { points }, { alarms }] = await Promise.all([ask("GET", targetPath(name)), ask("GET", `${targetPath(name)}/points`), ask("GET", "/alarms")]);
+  async load({ target: name }, address) {
+    const [found, { alarms }] = await Promise.all([ask("GET", targetPath(name)), ask("GET", "/alarms")]);
+    const vm = address.get("vm") ?? "";
+    const page = { vm, limit: vm ? MAX_ROWS_OF_VM : MAX_ROWS, after: address.get("after") ?? "" };
+    const listed = await ask("GET", `${targetPath(name)}/points${query(copyCount(found) > MAX_LOADED_COPIES ? page : {})}`);
     followJobs(found);
-    return { target: found, points, alarms: alarms.filter((alarm) => alarm.object === `target/${name}`) };
+    return { target: found, listed, alarms: alarms.filter((alarm) => alarm.object === `target/${name}`) };
   },
-  render: ({ target: shown, points, alarms }, _, search) => [
+  render: ({ target: shown, listed, alarms }, _, search) => [
     pageTitle(shown.name, operations(shown)),
     alarms.length ? alarms.map(({ what, next, remedies }) => problem({ level: "bad", what, next, remedies })) : shown.failure && problem({ level: "bad", what: shown.failure }),
     lossWarnings(shown.copy_loss),
@@ -187,8 +207,8 @@ export const target = definePage({
       shown.usage && [t("targets.traffic"), t("targets.trafficSoFar", { sent: bytes(shown.usage.sent_bytes), received: bytes(shown.usage.received_bytes) })],
     ]),
     repositories(shown),
-    activity(shown, points),
+    activity(shown),
     policies(shown),
-    copies(shown, points, search.get("vm") ?? ""),
+    copies(shown, listed, search),
   ],
 });

@@ -104,6 +104,8 @@ addTexts({
   "targets.copies": ["Copies", "Kopien", "副本"],
   "targets.noCopies": ["The target holds no recovery point yet.", "Das Ziel enthält noch keinen Wiederherstellungspunkt.", "该目标还没有恢复点。"],
   "targets.find": ["Find", "Suchen", "查找"],
+  "targets.paged": ["The {n} copies are listed in pages, by VM. Search for the whole name of a VM to see only its copies.", "Die {n} Kopien werden seitenweise nach VM aufgelistet. Suchen Sie nach dem vollständigen Namen einer VM, um nur deren Kopien zu sehen.", "共 {n} 个副本，按虚拟机分页列出。搜索虚拟机的完整名称可只查看其副本。"],
+  "targets.firstPage": ["First page", "Erste Seite", "第一页"],
   "targets.newestOf": ["The newest {shown} of {n}. Search for a VM to see older ones.", "Die neuesten {shown} von {n}. Suchen Sie nach einer VM, um ältere zu sehen.", "共 {n} 个，显示最新的 {shown} 个。搜索虚拟机可查看更早的副本。"],
   "targets.taken": ["Taken", "Erstellt", "创建时间"],
   "targets.size": ["Size", "Größe", "大小"],
