@@ -2,7 +2,6 @@
 
 use std::error::Error;
 
-use outrider_client::ApiError;
 use outrider_disk::DiskError;
 use outrider_folder::FolderError;
 use outrider_install::InstallError;
@@ -40,7 +39,7 @@ pub(crate) fn classify(report: CommandError, error: &(dyn Error + 'static)) -> C
         return report.with_bare_code(code);
     }
     if let Some(error) = error.downcast_ref::<LoadError>() {
-        return report.hint(error.hint());
+        return report.hint(error.hint()).spanning_lines();
     }
     if let Some(error) = error.downcast_ref::<SetupError>() {
         return classify_setup(report, error);
@@ -57,14 +56,7 @@ pub(crate) fn classify(report: CommandError, error: &(dyn Error + 'static)) -> C
     if let Some(error) = error.downcast_ref::<ExternalCopyError>() {
         return classify_copy(report, error);
     }
-    match error.downcast_ref::<ApiError>() {
-        Some(ApiError::Transport(status)) => status.clone().into(),
-        Some(ApiError::Refused { hint, code, .. }) => {
-            let report = hint.iter().fold(report, CommandError::hint);
-            code.iter().fold(report, |report, code| report.with_code(code))
-        }
-        Some(ApiError::Malformed(_) | ApiError::Query(_)) | None => report,
-    }
+    report
 }
 
 fn classify_setup(report: CommandError, error: &SetupError) -> CommandError {

@@ -3,7 +3,7 @@
 //! The state holds only the 24-hour clock and IANA names, which every release can read. Its parsers
 //! know nothing else, so a text that is not converted is refused rather than stored.
 
-use outrider_api::settings::FabricSettings;
+use outrider_api::FabricSettings;
 use outrider_process::config::ByteSize;
 use outrider_proto::quantity;
 use outrider_proto::time_window::with_24_hour_clock;

@@ -47,7 +47,8 @@ impl Answer {
 
     fn refusal(&self, message: String, hint: String, code: &str) -> Status {
         if code == BAD_REQUEST.code && self.is_of_other_release() {
-            return self.mixed_releases(&format!("has refused the request: {message}"));
+            return self
+                .mixed_releases(&format!("does not understand a call of this command: {message}"));
         }
 
         match error_code::find(code) {
@@ -58,8 +59,11 @@ impl Answer {
 
     /// The body is not the JSON of this call.
     pub(crate) fn unreadable(&self, error: &serde_json::Error) -> Status {
-        let outcome = if self.is_success() { "carried out" } else { "refused" };
-        let event = format!("has {outcome} the request, but its answer cannot be read: {error}");
+        // The call may be a preview, or one of several that its command makes.
+        let event = format!(
+            "has sent an answer that cannot be read ({error}); `outrider audit` shows whether this \
+             command has changed anything"
+        );
 
         match self.is_of_other_release() {
             true => self.mixed_releases(&event),

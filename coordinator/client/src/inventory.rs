@@ -7,9 +7,6 @@ use tonic::Status;
 
 use crate::Operator;
 
-/// The most that the coordinator puts on a page.
-const PAGE_SIZE: usize = 1_000;
-
 impl Operator {
     /// All hosts.
     pub async fn hosts(&self) -> Result<Vec<api::Host>, Status> {
@@ -24,7 +21,7 @@ impl Operator {
     /// The VMs on all pages of a query, in the order of their ids.
     pub async fn matching_vms(&self, query: api::VmQuery) -> Result<Vec<api::Vm>, Status> {
         all_pages(|offset| {
-            let query = api::VmQuery { offset, limit: PAGE_SIZE, ..query.clone() };
+            let query = api::VmQuery { offset, limit: api::MAX_PAGE_SIZE, ..query.clone() };
             async move { self.call(api::vm_calls::list(), &query).await }
         })
         .await

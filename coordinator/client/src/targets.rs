@@ -5,8 +5,6 @@ use tonic::Status;
 
 use crate::Operator;
 
-const PAGE_SIZE: usize = 1_000;
-
 impl Operator {
     /// The target of this name, or all if it is empty.
     pub async fn targets(&self, target: &str) -> Result<api::TargetList, Status> {
@@ -20,8 +18,11 @@ impl Operator {
 
     /// All recovery points on a target, oldest first. Only those of `vm`, unless it is empty.
     pub async fn copies(&self, target: &str, vm: &str) -> Result<api::OffsitePointList, Status> {
-        let mut query =
-            api::OffsitePointQuery { vm: vm.to_owned(), limit: Some(PAGE_SIZE), after: None };
+        let mut query = api::OffsitePointQuery {
+            vm: vm.to_owned(),
+            limit: Some(api::MAX_PAGE_SIZE),
+            after: None,
+        };
         let mut points = Vec::new();
 
         loop {

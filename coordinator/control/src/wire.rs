@@ -213,16 +213,3 @@ pub fn to_command(c: rpc::CommandReport) -> HookRun {
         good: c.good,
     }
 }
-
-pub fn command(c: &HookRun) -> rpc::CommandReport {
-    rpc::CommandReport {
-        name: c.name.clone(),
-        when: c.when.clone(),
-        host: c.host.clone(),
-        started_unix_ms: c.started_ms,
-        duration_ms: c.duration_ms,
-        end: c.end.clone(),
-        output: c.output.clone(),
-        good: c.good,
-    }
-}

@@ -92,7 +92,12 @@ impl Leader {
 
     /// Starts or continues the verification of one tree, or of everything, on one storage node or on
     /// all. Returns its progress.
-    pub(crate) fn verify(&self, id: &str, manifest: Vec<u8>, node: &str) -> Vec<api::NodeVerification> {
+    pub(crate) fn verify(
+        &self,
+        id: &str,
+        manifest: Vec<u8>,
+        node: &str,
+    ) -> Vec<api::NodeVerification> {
         let order = rpc::VerifyOrder { id: id.to_owned(), manifest };
         let progress = self.tell(|controllers, cx| controllers.verify(order, node, cx));
         self.signals.dispatch.notify_one();

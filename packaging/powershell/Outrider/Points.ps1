@@ -3,7 +3,7 @@
 function Get-OutriderPoint {
     <#
     .SYNOPSIS
-    Gets the recovery points of VMs, newest first. Without First, it warns if there are more than 1000.
+    Gets the recovery points of VMs, newest first. Without First, it gets all of them.
     .PARAMETER WithWaysBack
     Also the points with the states that rollbacks and replacements have discarded.
     .EXAMPLE
@@ -14,12 +14,12 @@ function Get-OutriderPoint {
     process {
         $query = @{ vm = Get-Key $VM vm; limit = $First }
         if ($WithWaysBack) { $query.with_ways_back = 'true' }
-        try { $page = Invoke-Api GET '/points' -Query $query }
-        catch { return $PSCmdlet.WriteError($_) }
-        if ($page.total -gt $First -and -not $PSBoundParameters.ContainsKey('First')) {
-            Write-Warning "$(Get-Key $VM name) has $($page.total) recovery points; these are the newest $First."
-        }
-        $page.points | Add-OutriderType Point
+        do {
+            try { $page = Invoke-Api GET '/points' -Query $query }
+            catch { return $PSCmdlet.WriteError($_) }
+            $page.points | Add-OutriderType Point
+            $query.after = $page.next
+        } while ($query.after -and -not $PSBoundParameters.ContainsKey('First'))
     }
 }
 

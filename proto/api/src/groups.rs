@@ -11,6 +11,9 @@ use crate::call::calls;
 use crate::copy_loss::CopyLoss;
 use crate::retention::RetentionEffect;
 
+/// All recovery points of a group are deleted in one change, which is tried first.
+const MAX_DELETION_TIME: std::time::Duration = std::time::Duration::from_secs(300);
+
 calls! {
     group_calls;
 
@@ -30,7 +33,8 @@ calls! {
     edit: PATCH "/groups/{group}" (GroupSettings) -> SavedGroup, Admin,
         example(r#"{"only_for": "db1", "policy": {"minimum": "application"}}"#);
     /// delete a group, and keep or delete its recovery points
-    delete: DELETE "/groups/{group}" (DeleteGroupRequest) -> DeletedGroup, Admin, example(r#"{"points": "keep"}"#);
+    delete: DELETE "/groups/{group}" (DeleteGroupRequest) -> DeletedGroup, Admin,
+        waits(MAX_DELETION_TIME), example(r#"{"points": "keep"}"#);
     /// pause or resume the schedule
     pause: POST "/groups/{group}/pause" (PauseRequest) -> SavedGroup, Operator;
 }

@@ -10,12 +10,12 @@ use crate::call::calls;
 use crate::general::Empty;
 
 calls! {
-    setup::setup_calls;
+    setup_calls;
 
     /// what is set up, and what remains
     status: GET "/setup" () -> SetupStatus, Admin;
     /// a one-time link that creates the first user; only this answer shows it
-    create_link: POST "/setup/link" (Empty) -> SetupLink, Admin;
+    create_link: POST "/setup/link" (Empty) -> SetupLink, Admin, coded_objections;
     /// create the first user by that link, and log in
     add_first_user: POST "/setup/user" (FirstUserRequest) -> NewSession, Anybody;
     /// the recovery kit of `outrider up`, until it is confirmed; needs your password

@@ -1,6 +1,7 @@
 //! The fabric as a whole: its status, its alarms, and the overview.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -12,6 +13,9 @@ use crate::layout::LayoutSummary;
 use crate::recovery::RecoverySummary;
 use crate::storage::{StorageCapacity, StorageNodeStatus};
 use crate::{Migration, Vm};
+
+/// The leader collects the bundles of hosts, and compresses their logs.
+const MAX_BUNDLE_TIME: Duration = Duration::from_secs(40);
 
 calls! {
     status_calls;
@@ -28,7 +32,7 @@ calls! {
     support_calls;
 
     /// a support bundle: a zip file with the alarms and jobs, and the bundles of the leader and of the hosts with the latest failures
-    bundle: GET "/support-bundle" () -> NotJson, Admin;
+    bundle: GET "/support-bundle" () -> NotJson, Admin, waits(MAX_BUNDLE_TIME);
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]

@@ -14,9 +14,7 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use outrider_proto::error_code::{self, ErrorClass, ErrorCode};
-use outrider_proto::rpc::ErrorDetail;
 use outrider_proto::status;
-use prost::Message as _;
 use serde::Serialize;
 use serde_json::Value;
 use tonic::Status;
@@ -272,9 +270,7 @@ impl CommandError {
 
 /// Also a status without a code may have remedies.
 fn remedies_of(status: &Status) -> Box<[Value]> {
-    let detail = ErrorDetail::decode(status.details()).unwrap_or_default();
-
-    serde_json::from_str(&detail.remedies).unwrap_or_default()
+    serde_json::from_str(&status::any_detail(status).remedies).unwrap_or_default()
 }
 
 fn exit_of(code: &ErrorCode) -> Exit {
@@ -344,6 +340,8 @@ impl fmt::Display for CommandError {
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::rpc::ErrorDetail;
+
     use super::*;
 
     #[test]

@@ -12,6 +12,8 @@ use outrider_terminal::{CommandResult, Exit};
 
 use super::connect::Connection;
 
+/// A request that waits for a second operator is no fault, and may wait for a week.
+const APPROVAL_PENDING: &str = "approval-pending";
 /// Maximum number of unprotected VMs that are listed.
 const SHOWN: usize = 20;
 /// Longer than the time that a new leader gives storage nodes to connect.
@@ -36,7 +38,8 @@ pub(super) async fn run(options: &Options, json: bool) -> CommandResult {
         status = operator.status().await?;
     }
 
-    let alarms = alarms(&operator, &status);
+    let mut alarms = alarms(&operator, &status);
+    alarms.retain(|alarm| !(options.check && alarm.code == APPROVAL_PENDING));
     let exit = if options.check && !alarms.is_empty() {
         ExitCode::from(Exit::Alarms as u8)
     } else {

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use outrider_client::{OUTAGE_TIMEOUT, Operator, OutageEvent};
+use outrider_proto::error_code::MIXED_RELEASES;
+use outrider_proto::status;
 use outrider_terminal::CommandError;
 use tonic::Status;
 
@@ -79,6 +81,16 @@ impl<'a> AwaitedWork<'a> {
 
     /// Reports the failure of a call that has followed the work.
     pub fn explain(&self, failure: Status) -> CommandError {
+        // The work is under way, so the refusal of this call must not read like its own.
+        if status::detail(&failure).is_some_and(|detail| detail.code == MIXED_RELEASES.code) {
+            let what = format!(
+                "the leading coordinator runs another release, so this command cannot wait for {}",
+                self.name
+            );
+            let hint = format!("The work continues. Follow it with `{}`.", self.status);
+            return CommandError::unfinished(what).hint(hint).with_bare_code(MIXED_RELEASES.code);
+        }
+
         match self.check_contact() {
             Ok(()) => failure.into(),
             Err(unknown) => unknown.because(CommandError::from(failure).sentence()),

@@ -2,11 +2,9 @@
 
 use std::path::PathBuf;
 
-use outrider_api::access::NewSession;
-use outrider_api::general::Empty;
-use outrider_api::setup::{
-    FirstUserRequest, RecoveryKitRequest, RecoveryKitSheet, RecoveryKitStatus, SetupLink,
-    SetupStatus,
+use outrider_api::{
+    Empty, FirstUserRequest, NewSession, RecoveryKitRequest, RecoveryKitSheet, RecoveryKitStatus,
+    SetupLink, SetupStatus,
 };
 use outrider_coordinator::access::actor::{Actor, acting};
 use outrider_coordinator::api::operator::access::users;

@@ -101,6 +101,17 @@ fn a_scoped_user_may_not_use_operations_that_look_at_all_vms() {
 }
 
 #[test]
+fn a_request_finds_its_route_whatever_its_object_is() {
+    let path_of =
+        |method, path| routes().find(|route| route.serves(method, path)).map(|it| it.path);
+
+    assert_eq!(path_of("DELETE", "/api/v1/groups/gold"), Some("/groups/{group}"));
+    assert_eq!(path_of("POST", "/api/v1/restores/bulk/plan"), Some("/restores/bulk/plan"));
+    assert_eq!(path_of("POST", "/api/v1/groups/gold"), None);
+    assert_eq!(path_of("DELETE", "/api/v1/groups/gold/more"), None);
+}
+
+#[test]
 fn each_example_body_is_accepted() {
     for route in routes().filter(|route| route.method != "GET") {
         let check = (route.signature)(&mut SchemaSet::default()).check_body;

@@ -24,6 +24,6 @@ export function controlLabel(option) {
 /** What the console calls an option: the label of its control on this page, or on another one. Only the command line has the rest. */
 export function optionName(option) {
   const name = controlLabel(option) ?? word("option", option);
-  if (name === option) return [h("code", { class: "whole" }, `--${option}`), ` ${t("onCommandLine")}`];
+  if (name === option) return [`${t("onCommandLine")} `, h("code", { class: "whole" }, `--${option}`)];
   return h("q", null, name);
 }

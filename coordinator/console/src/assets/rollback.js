@@ -21,7 +21,7 @@ export async function rollBack(wanted, pointId = null) {
   const name = vm?.name ?? points[0].vm_name;
 
   const point = pointSelect(
-    [...points, ...details.ways_back],
+    [...points, ...(details.ways_back ?? [])],
     pointId ?? details.safer_point_id ?? details.latest_point_id,
   );
   const [start, keep, quick, boot] = ["start", "keep", "quick", "boot"].map((key) =>

@@ -54,6 +54,17 @@ impl Route {
         Self { declaration: endpoint.declaration, signature: H::signature, run }
     }
 
+    /// Whether a request has its method, and its path with any objects.
+    pub(crate) fn serves(&self, method: &str, path: &str) -> bool {
+        let Some(path) = path.strip_prefix(PATH_PREFIX) else { return false };
+        let mut parts = path.split('/');
+        let fits = |declared: &str| {
+            parts.next().is_some_and(|part| part == declared || declared.starts_with('{'))
+        };
+
+        self.method == method && self.path.split('/').all(fits) && parts.next().is_none()
+    }
+
     pub(crate) fn full_path(&self) -> String {
         format!("{PATH_PREFIX}{}", self.path)
     }

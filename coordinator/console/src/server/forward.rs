@@ -63,7 +63,8 @@ impl Forwarder {
             let first = answer.message().await?;
             Ok::<_, Status>((first.ok_or_else(|| Status::unavailable("an empty answer"))?, answer))
         };
-        let route = api::routes().find(|route| route.full_path() == parts.uri.path());
+        let route =
+            api::routes().find(|route| route.serves(parts.method.as_str(), parts.uri.path()));
         let timeout = ANSWER_TIMEOUT + route.map_or(Duration::ZERO, |route| route.wait);
         let (first, rest) = match tokio::time::timeout(timeout, call).await {
             Ok(Ok(answered)) => answered,

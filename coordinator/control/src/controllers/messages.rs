@@ -1,5 +1,6 @@
 //! Hands the messages of agents and storage nodes, and the requests of operators, to the controllers.
 
+use outrider_api as api;
 use outrider_proto::ids::{JobId, LeaseEpoch, PointId, TargetId, VmGuid};
 use outrider_proto::model::{FINISHING, FieldError};
 use outrider_proto::rpc::{self, agent_up, storage_up};
@@ -218,7 +219,7 @@ impl Controllers {
         order: rpc::VerifyOrder,
         node: &str,
         cx: &Context<'_>,
-    ) -> Vec<rpc::NodeVerify> {
+    ) -> Vec<api::NodeVerification> {
         let is_settled = self.is_settled(cx);
         self.verification.verify(order, node, &self.sessions, is_settled, cx)
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_proto::ids::{GroupId, JobId, PointId, TargetId};
 use outrider_proto::layout::Layout;
 use outrider_proto::root::Root;
@@ -180,7 +181,7 @@ impl Controllers {
         reports.fold(0, |sum, report| sum.wrapping_add(report.lost_roots))
     }
 
-    pub fn gc_status(&self, cx: &Context<'_>) -> rpc::CollectionReply {
+    pub fn gc_status(&self, cx: &Context<'_>) -> api::GarbageCollection {
         self.gc.status(&self.sessions, cx)
     }
 

@@ -94,7 +94,7 @@ impl OperatorService {
     }
 
     pub async fn create_group(&self, settings: GroupSettings) -> Result<api::SavedGroup, Status> {
-        self.save_settings(None, settings).await
+        Box::pin(self.save_settings(None, settings)).await
     }
 
     pub async fn edit_group(
@@ -102,7 +102,7 @@ impl OperatorService {
         group: &str,
         settings: GroupSettings,
     ) -> Result<api::SavedGroup, Status> {
-        self.save_settings(Some(self.visible_group(group)?), settings).await
+        Box::pin(self.save_settings(Some(self.visible_group(group)?), settings)).await
     }
 
     pub async fn pause_group(
@@ -114,7 +114,7 @@ impl OperatorService {
         let state = self.read(State::clone);
         let change = changes::pause(&state, id, request.paused, &self.caller.name, self.now())?;
 
-        self.save(GroupTransition::new(state, change, self.now())?, None).await
+        Box::pin(self.save(GroupTransition::new(state, change, self.now())?, None)).await
     }
 
     /// Deletes all recovery points of its VMs if that is asked for, or nothing if one has to stay.
@@ -154,7 +154,7 @@ impl OperatorService {
         let transition = GroupTransition::new(self.read(State::clone), change, self.now())?;
         let api::SavedGroup { group, copy_loss, effect, .. } = match request.dry_run {
             true => transition.answer()?,
-            false => self.save(transition, None).await?,
+            false => Box::pin(self.save(transition, None)).await?,
         };
 
         let deletes_points = request.points == api::PointDisposal::Delete;
@@ -240,7 +240,7 @@ impl OperatorService {
             losses::check_moves(before, after, &settings.remove_vms)?;
         }
 
-        self.save(transition, settings.keep).await
+        Box::pin(self.save(transition, settings.keep)).await
     }
 
     /// Makes the change, sets the retention policy, and waits for a state backup if either of them

@@ -58,7 +58,10 @@ impl OperatorService {
 
         let effect = self.keep_if_approved(&vms, change, &what, !vms.is_empty()).await?;
         let operator = &self.caller.name;
-        tracing::info!(operator, group_id = %group, vms = vms.len(), "a retention policy was accepted");
+        tracing::info!(
+            operator, group_id = %group, vms = vms.len(),
+            "a retention policy was accepted"
+        );
 
         self.changed_durably(group, effect).await
     }

@@ -121,6 +121,8 @@ fn adopt_target_names(document: &mut FabricSettings, current: &FabricSettings) {
 impl Application<'_> {
     async fn run(mut self, settings: FabricSettings, initial: &State) -> Self {
         for group in settings.groups {
+            // A dry run waits for nothing, and the connection has to answer its pings meanwhile.
+            tokio::task::yield_now().await;
             let result = Box::pin(self.group(group)).await;
             self.end(result);
         }

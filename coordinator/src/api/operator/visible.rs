@@ -18,6 +18,9 @@ use super::refusals::{named, unknown_job};
 use super::{OperatorService, inventory, names, points};
 use crate::access::actor::scope;
 
+/// A VM with its protection.
+pub type ListedVm<'s> = (&'s VmKey, &'s Vm, Option<&'s Protection>);
+
 /// What one caller may see.
 pub struct VisibleState {
     pub state: State,
@@ -35,7 +38,7 @@ impl OperatorService {
 
 impl VisibleState {
     /// The VMs with their protection. It is `None` for a VM that has just appeared.
-    pub fn vms(&self) -> impl Iterator<Item = (&VmKey, &Vm, Option<&Protection>)> {
+    pub fn vms(&self) -> impl Iterator<Item = ListedVm<'_>> {
         // Both maps have the same order, so one pass over each suffices.
         let mut judged = self.overview.vms.iter().peekable();
         self.state.listed().map(move |(key, vm)| {
@@ -45,7 +48,7 @@ impl VisibleState {
     }
 
     /// Those of a name, an id or a GUID. Former instances count only if no listed VM matches.
-    pub fn vms_named(&self, name: &str) -> Result<Vec<(&VmKey, &Vm, Option<&Protection>)>, Status> {
+    pub fn vms_named(&self, name: &str) -> Result<Vec<ListedVm<'_>>, Status> {
         let state = &self.state;
         let spelling = names::vm_spelling(state, name).map_err(named)?;
         let mut keys = names::vms_spelled(state, &spelling);

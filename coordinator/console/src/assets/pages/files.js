@@ -127,7 +127,7 @@ function entryTable(vm, /** @type {(Api.FileEntry & Partial<Api.SearchMatch>)[]}
 
 export const files = definePage({
   async load({ vm }, query) {
-    const { vm: found, points: backups, ways_back, latest_point_id, safer_point_id, host_features: features, restoring_guest } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
+    const { vm: found, points: backups, ways_back = [], latest_point_id, safer_point_id, host_features: features, restoring_guest } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
     const points = [...backups, ...ways_back];
     const name = found?.name ?? points[0]?.vm_name ?? vm;
     if (!may("restore-operator") || points.length === 0) return { name, points };

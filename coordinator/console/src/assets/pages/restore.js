@@ -22,7 +22,7 @@ export const restore = definePage({
   async load({ vm }) {
     const [found, hosts] = await Promise.all([ask("GET", `/vms/${encodeURIComponent(vm)}`), ask("GET", "/hosts")]);
     // A way back comes last, so that it is never chosen by default.
-    return { ...found, ...hosts, points: [...found.points, ...found.ways_back] };
+    return { ...found, ...hosts, points: [...found.points, ...(found.ways_back ?? [])] };
   },
   render(data, { vm: wanted, mode = "" }, query) {
     const name = data.vm?.name ?? data.points[0]?.vm_name ?? wanted;

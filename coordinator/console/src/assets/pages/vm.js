@@ -76,7 +76,7 @@ export const vm = definePage({
       found && windowCard(found),
       h("div", { class: "cards" }, points.length > 0 && calendarCard(points, query), hasDisks && !onlyDisk && diskCard(found, offers(found, "exclude_disk")), found?.proof && (found.proof.result === "failed" || screenshot(found)) && testCard(found)),
       points.length > 0 ? pointCard(data, wanted, query) : empty(t("noPoints"), t("noPointsNext")),
-      data.ways_back.length > 0 && waysBackCard(data, wanted),
+      data.ways_back?.length > 0 && waysBackCard(data, wanted),
       deleted.length > 0 && deletedCard(deleted),
       jobs.length > 0 && card(h("a", { href: `#/jobs${toQuery({ vm: wanted })}` }, t("latestJobs")), jobTable(jobs.slice(0, JOB_ROWS), { label: t("latestJobs"), named: false })),
       statistics(data),

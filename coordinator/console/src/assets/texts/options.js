@@ -3,7 +3,7 @@
 import { addTexts } from "../texts.js";
 
 addTexts({
-  onCommandLine: ["of the command line", "der Befehlszeile", "（命令行选项）"],
+  onCommandLine: ["the command-line option", "die Befehlszeilenoption", "命令行选项"],
   invalidNumber: [
     "“{label}” does not take this number.",
     "„{label}“ nimmt diese Zahl nicht an.",

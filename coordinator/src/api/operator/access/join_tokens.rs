@@ -125,7 +125,8 @@ fn parse(
     let uses = request.uses.unwrap_or(1);
     if uses == 0 || uses > MAX_USES || (name.is_some() && uses != 1) {
         return Err(Status::invalid_argument(format!(
-            "{uses} uses are not possible: 1 to {MAX_USES}, and 1 for a token that names its machine"
+            "{uses} uses are not possible: 1 to {MAX_USES}, and 1 for a token that names its \
+             machine"
         )));
     }
 

@@ -16,11 +16,9 @@ use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, group_named};
 use crate::leader::{JobOutlook, Leader};
 
-const DEFAULT_PAGE_SIZE: usize = 100;
-
 impl OperatorService {
     pub fn list_jobs(&self, query: api::JobQuery) -> Result<api::JobPage, Status> {
-        let limit = if query.limit == 0 { DEFAULT_PAGE_SIZE } else { query.limit };
+        let limit = if query.limit == 0 { api::DEFAULT_PAGE_SIZE } else { query.limit };
 
         self.read_copy(|state| {
             let mut found = self.matching_jobs(state, query)?;

@@ -15,8 +15,6 @@ use tonic::Status;
 use super::settings::invalid;
 use crate::api::operator::{OperatorService, names};
 
-const MAX_PAGE_SIZE: usize = 1_000;
-
 /// The place of a point in the order of the pages.
 type Position<'t> = (&'t VmKey, PointId);
 
@@ -61,7 +59,11 @@ pub(crate) fn page(
     target: &Target,
     query: &api::OffsitePointQuery,
 ) -> Result<api::OffsitePointList, Status> {
-    let size = query.limit.filter(|limit| *limit > 0).unwrap_or(MAX_PAGE_SIZE).min(MAX_PAGE_SIZE);
+    let size = query
+        .limit
+        .filter(|limit| *limit > 0)
+        .unwrap_or(api::MAX_PAGE_SIZE)
+        .min(api::MAX_PAGE_SIZE);
     let after = query.after.as_deref().map(parse_cursor).transpose()?;
 
     let catalogues = matching(state, target, &query.vm);

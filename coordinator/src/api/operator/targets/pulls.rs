@@ -96,7 +96,7 @@ impl Pulls for OperatorService {
         let notes = notes::missing(&state, (target, &known), &**keys, self.now());
         // A reader can claim to hold any point, so only those that a policy gave it are repaired.
         let was_offered =
-            |id: &&PointId| known.copies.get(*id).is_some_and(|it| !it.policies.is_empty());
+            |id: &&PointId| known.copies.get(id).is_some_and(|it| !it.policies.is_empty());
         let repairs = damaged.iter().filter(was_offered);
         let due = target
             .policies
@@ -157,7 +157,7 @@ fn record(
     let mut expired = superseded(known, held);
     expired.retain(|id| !damaged.contains(id));
     let newly_damaged =
-        damaged.difference(&known.damaged).filter(|id| known.copies.contains_key(*id));
+        damaged.difference(&known.damaged).filter(|id| known.copies.contains_key(id));
     let intact = known.damaged.iter().filter(|id| held.contains_key(id));
     noted.retain(|id, _| {
         known.copies.contains_key(id) || state.points.contains_key(id) && held.contains_key(id)
