@@ -14,11 +14,13 @@ pub(crate) mod http;
 #[cfg(target_os = "linux")]
 mod last_night;
 pub(crate) mod logins;
+mod long_lists;
 mod openapi;
 #[cfg(target_os = "linux")]
 mod outages;
 #[cfg(target_os = "linux")]
 mod pages;
+pub(crate) mod permissions;
 #[cfg(unix)]
 mod powershell;
 #[cfg(target_os = "linux")]

@@ -9,8 +9,8 @@ mod windows;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use outrider_api::{BackupKind, Job};
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{BackupKind, Job};
 use outrider_proto::source::guest_realm;
 use outrider_proto::time::DAY;
 use outrider_tests::command::{done, text};

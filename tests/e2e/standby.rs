@@ -9,8 +9,8 @@ mod unplanned;
 mod way_back;
 mod workload;
 
+use outrider_api::{BackupKind, RecoveryPoint};
 use outrider_lab::{GuestWrite, HostSetup, MigrationKind, NicSetup, VmSetup, VmState};
-use outrider_proto::rpc::{BackupKind, Point};
 use outrider_tests::command::{cli, done, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::second_cluster::SecondCluster;
@@ -51,12 +51,12 @@ impl Sites {
         sites
     }
 
-    async fn back_up(&self, seed: u64) -> Point {
+    async fn back_up(&self, seed: u64) -> RecoveryPoint {
         self.fabric.write("web", MIB, seed).await;
         self.fabric.operator.backed_up("web", BackupKind::Incremental).await
     }
 
-    async fn assert_follows(&self, seed: u64) -> Point {
+    async fn assert_follows(&self, seed: u64) -> RecoveryPoint {
         let point = self.back_up(seed).await;
         holds(&self.fabric, "web", &point).await;
         self.fabric.assert_disks_are(&self.standby().await, &point).await;
@@ -170,7 +170,7 @@ pub(crate) async fn reaches(fabric: &Fabric, state: &str) -> Value {
     until(fabric, "web", "state", state).await
 }
 
-pub(crate) async fn holds(fabric: &Fabric, vm: &str, point: &Point) {
+pub(crate) async fn holds(fabric: &Fabric, vm: &str, point: &RecoveryPoint) {
     until(fabric, vm, "point_id", &point.point_id).await;
     until(fabric, vm, "state", "ready").await;
 }

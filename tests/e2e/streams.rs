@@ -11,8 +11,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use outrider_api::BackupKind;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::BackupKind;
 use outrider_proto::source::{guest_name, guest_realm};
 use outrider_tests::binary::outrider;
 use outrider_tests::command::{done, refused, text};

@@ -1,8 +1,8 @@
 //! Checks that restores are exact and hosts are clean, using the simulated cluster, which keeps the
 //! bytes of every checkpoint.
 
+use outrider_api as api;
 use outrider_lab::{Comparison, VmState, WaitFor};
-use outrider_proto::rpc;
 use uuid::Uuid;
 
 use crate::eventually;
@@ -12,12 +12,12 @@ use crate::wait::DEADLINE;
 impl Fabric {
     /// Restores a point through the product as a new VM on `host`, and compares every disk with the
     /// checkpoint.
-    pub async fn assert_restores_exactly(&self, point: &rpc::Point, host: &str) {
+    pub async fn assert_restores_exactly(&self, point: &api::RecoveryPoint, host: &str) {
         let name = format!("restored {}", point.point_id);
-        let request = rpc::RestoreRequest {
+        let request = api::RestoreRequest {
             point_id: point.point_id.clone(),
             to_host: host.to_owned(),
-            new_name: name.clone(),
+            name: name.clone(),
             ..Default::default()
         };
         let job = self.operator.restore(request).await.expect("the restore starts");
@@ -32,7 +32,7 @@ impl Fabric {
     }
 
     /// Compares the disks of a VM with a point's checkpoint.
-    pub async fn assert_disks_are(&self, restored: &VmState, point: &rpc::Point) {
+    pub async fn assert_disks_are(&self, restored: &VmState, point: &api::RecoveryPoint) {
         let checkpoint: Uuid = point.checkpoint_id.parse().expect("a checkpoint's GUID");
         assert!(!restored.disks.is_empty(), "the VM has disks: {restored:?}");
         for (place, disk) in restored.disks.iter().enumerate() {
@@ -44,7 +44,7 @@ impl Fabric {
     }
 
     /// Exports a point with the operator's command line and compares every disk.
-    pub async fn assert_exports_exactly(&self, point: &rpc::Point) {
+    pub async fn assert_exports_exactly(&self, point: &api::RecoveryPoint) {
         let folder = self.dir().join(format!("export-{}", point.point_id));
         let to = folder.display().to_string();
         let args = ["export", "--json", "--point", &point.point_id, "--to", &to];
@@ -98,17 +98,25 @@ impl Fabric {
 
     /// Lets the guest write, runs an incremental backup, and checks that its restore is exact and
     /// the hosts are clean. This must hold after any disturbance.
-    pub async fn assert_next_incremental_is_exact(&self, vm: &str, seed: u64) -> rpc::Point {
+    pub async fn assert_next_incremental_is_exact(
+        &self,
+        vm: &str,
+        seed: u64,
+    ) -> api::RecoveryPoint {
         let point = self.assert_next_incremental_restores(vm, seed).await;
         self.assert_clean(vm).await;
         point
     }
 
     /// As [`Self::assert_next_incremental_is_exact`], without a look at the hosts.
-    pub(crate) async fn assert_next_incremental_restores(&self, vm: &str, seed: u64) -> rpc::Point {
+    pub(crate) async fn assert_next_incremental_restores(
+        &self,
+        vm: &str,
+        seed: u64,
+    ) -> api::RecoveryPoint {
         self.write(vm, 2 << 20, seed).await;
-        let point = self.operator.backed_up(vm, rpc::BackupKind::Incremental).await;
-        assert_eq!(point.kind(), rpc::BackupKind::Incremental, "no fall-back: {point:?}");
+        let point = self.operator.backed_up(vm, api::BackupKind::Incremental).await;
+        assert_eq!(point.kind, "incremental", "no fall-back: {point:?}");
         self.assert_restores_exactly(&point, &self.seen(vm).await.host).await;
         point
     }

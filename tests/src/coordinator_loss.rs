@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_api as api;
 use outrider_lab::Comparison;
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::secret::kek::load_kek;
 use outrider_process::secret::kit::{RecoveryKit, today};
-use outrider_proto::rpc;
 
 use crate::operator::{Outcome, run};
 use crate::{Fabric, eventually};
@@ -70,7 +70,7 @@ impl Fabric {
     }
 
     /// Waits until an alarm with this code is active, and returns it.
-    pub async fn alarm(&self, code: &str) -> rpc::Alarm {
+    pub async fn alarm(&self, code: &str) -> api::Alarm {
         eventually(&format!("the alarm {code} is active"), async || {
             let alarms = self.operator.status().await.map_err(|e| e.to_string())?.alarm_list;
             let found = alarms.iter().find(|alarm| alarm.code == code);
@@ -80,7 +80,7 @@ impl Fabric {
     }
 
     /// Waits until the points are listed, then exports each and compares it with its checkpoint.
-    pub async fn assert_points_return(&self, points: &[&rpc::Point]) {
+    pub async fn assert_points_return(&self, points: &[&api::RecoveryPoint]) {
         eventually("the points are listed, and no data moves", async || {
             let json = |args: &[&str]| {
                 let outcome = tokio::task::block_in_place(|| self.operator.cli(args));
@@ -100,7 +100,7 @@ impl Fabric {
     }
 
     /// Exports a point with the recovery kit alone, and compares its disk with the checkpoint.
-    pub async fn assert_exports_offline(&self, kit: &Path, point: &rpc::Point) {
+    pub async fn assert_exports_offline(&self, kit: &Path, point: &api::RecoveryPoint) {
         let folder = self.dir().join(format!("offline-{}", point.point_id));
         let (kit, to) = (kit.display().to_string(), folder.display().to_string());
         let id = &point.point_id;

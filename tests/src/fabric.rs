@@ -137,7 +137,10 @@ impl FabricCore {
             process.ready().await;
         }
         let identity = identity_dir(dir.path(), Role::Operator, "op");
-        let operator = Operator::new(addresses.clone(), identity);
+        let mut operator = Operator::new(addresses.clone(), identity);
+        if plan.earlier {
+            operator = operator.upgrading_from(Program::earlier());
+        }
         Self { coordinators, storage, operator, ca, addresses, folder: TestFolder(Some(dir)) }
     }
 
@@ -158,9 +161,9 @@ pub(crate) async fn settled(operator: &Operator, plan: &Plan) {
     let hosts = plan.hosts.len();
     eventually("all hosts and storage nodes are up", async || {
         let status = operator.status().await.map_err(|e| e.to_string())?;
-        let online = status.storage.iter().filter(|s| s.node.as_ref().is_some_and(|n| n.online));
+        let online = status.storage.iter().filter(|s| s.online);
         let (up, online) = (status.hosts_up as usize, online.count());
-        let layout = status.layout.is_some_and(|l| !l.pgs.is_empty());
+        let layout = status.layout.is_some_and(|l| l.pg_count > 0);
         if up == hosts && online == plan.storage && layout {
             return Ok(());
         }

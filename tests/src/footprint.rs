@@ -6,8 +6,9 @@ mod simulated_cluster;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_footprint::{Ending, Plan, Restore, Vm, World, check};
-use outrider_proto::rpc::{self, BackupKind};
 use serde_json::Value;
 
 use crate::eventually;
@@ -61,14 +62,14 @@ impl<'a, H: Hypervisors> RestoreAudit<'a, H> {
     }
 
     /// Backs up a VM, and remembers how it was.
-    pub async fn back_up(&mut self, vm: &str) -> rpc::Point {
+    pub async fn back_up(&mut self, vm: &str) -> api::RecoveryPoint {
         let point = self.hypervisors.operator().backed_up(vm, BackupKind::Incremental).await;
         self.remember(&point).await;
         point
     }
 
     /// Remembers the VM of a point that was just taken.
-    pub async fn remember(&mut self, point: &rpc::Point) {
+    pub async fn remember(&mut self, point: &api::RecoveryPoint) {
         let mut vms = self.record().await.vms;
         vms.retain(|vm| vm.name == point.vm_name);
 
@@ -78,7 +79,7 @@ impl<'a, H: Hypervisors> RestoreAudit<'a, H> {
     }
 
     /// Runs `outrider restore OPTIONS`, which must complete for all its VMs.
-    pub async fn restore(&mut self, options: &str) -> Vec<rpc::Job> {
+    pub async fn restore(&mut self, options: &str) -> Vec<api::Job> {
         let jobs = self.try_restore(options).await;
         let is_completed = jobs.iter().all(|job| ending(job) == Ending::Completed);
         if jobs.is_empty() || !is_completed {
@@ -88,7 +89,7 @@ impl<'a, H: Hypervisors> RestoreAudit<'a, H> {
     }
 
     /// Runs `outrider restore OPTIONS`, which may be refused or fail.
-    pub async fn try_restore(&mut self, options: &str) -> Vec<rpc::Job> {
+    pub async fn try_restore(&mut self, options: &str) -> Vec<api::Job> {
         let planned = self.plan(options).await;
         let job_ids = self.start(&planned);
         self.verify(planned, &job_ids, "").await
@@ -120,7 +121,7 @@ impl<'a, H: Hypervisors> RestoreAudit<'a, H> {
         mut planned: PlannedRestore,
         job_ids: &[String],
         incident: &str,
-    ) -> Vec<rpc::Job> {
+    ) -> Vec<api::Job> {
         let mut jobs = Vec::new();
         let mut restores = Vec::new();
         for job_id in job_ids {
@@ -228,7 +229,7 @@ impl<H> Drop for RestoreAudit<'_, H> {
     }
 }
 
-fn ending(job: &rpc::Job) -> Ending {
+fn ending(job: &api::Job) -> Ending {
     match job.state.as_str() {
         "cancelled" => Ending::Cancelled,
         state if state.starts_with("completed") => Ending::Completed,

@@ -1,19 +1,22 @@
-//! An operator's calls, typed over gRPC or through the command line.
+//! An operator's calls, typed or through the command line.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_api as api;
+use outrider_api::call::Endpoint;
 use outrider_process::identity::Identity;
-use outrider_process::net::leader::LeaderClient;
-use outrider_proto::rpc;
-use outrider_proto::rpc::operator_client::OperatorClient;
-use outrider_proto::status::not_leader;
+use outrider_settings::group::GroupSettings;
+use outrider_settings::policy::PolicyChanges;
+use outrider_settings::schedule::ScheduleChanges;
+use outrider_settings::value::period;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::Status;
 
-use crate::binary::outrider;
+use crate::binary::Program;
 use crate::eventually;
 
 /// How long a call searches for a leader.
@@ -22,9 +25,11 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// An operator of a fabric.
 #[derive(Debug)]
 pub struct Operator {
-    leader: LeaderClient,
+    client: outrider_client::Operator,
     coordinators: String,
     identity: PathBuf,
+    /// The program of the release that the fabric began with, if that is not this one.
+    earlier: Option<Program>,
 }
 
 /// The result of a command.
@@ -54,42 +59,56 @@ impl Operator {
         let loaded = Identity::load(&identity).expect("an identity");
         Self {
             coordinators: coordinators.join(","),
-            leader: LeaderClient::new(coordinators, Arc::new(loaded)),
+            client: outrider_client::Operator::new(coordinators, Arc::new(loaded), LEADER_TIMEOUT),
             identity,
+            earlier: None,
         }
     }
 
-    /// A connection to the leader, for clients of other services.
-    pub async fn channel(&self) -> Channel {
-        self.leader.channel().await.expect("a coordinator")
+    /// Uses this program's command line while a coordinator of its release leads.
+    #[must_use]
+    pub fn upgrading_from(self, earlier: Program) -> Self {
+        Self { earlier: Some(earlier), ..self }
     }
 
-    async fn call<R, F>(&self, f: F) -> Result<R, Status>
-    where
-        F: AsyncFn(OperatorClient<Channel>) -> Result<Response<R>, Status>,
-    {
-        let answer =
-            self.leader.call(LEADER_TIMEOUT, |channel| f(OperatorClient::new(channel))).await?;
-        Ok(answer.into_inner())
+    /// The earlier program, if the leader understands it.
+    fn earlier_program(&self) -> Option<&Program> {
+        let is_understood = |program: &&Program| {
+            run_program(program, &["host", "list"], &self.environment()).code == Some(0)
+        };
+
+        self.earlier.as_ref().filter(is_understood)
     }
 
-    /// The state of the fabric as its leader sees it. If another member answers, this returns an
-    /// error, and the next call goes to the leader.
-    pub async fn status(&self) -> Result<rpc::StatusReply, Status> {
-        let reply = self.call(async |mut c| c.status(rpc::StatusRequest {}).await).await?;
-        if !reply.stale {
-            return Ok(reply);
+    /// Makes a call, and repeats it if its leader is lost meanwhile.
+    pub async fn call<Request: Serialize, Answer: DeserializeOwned>(
+        &self,
+        mut endpoint: Endpoint<Request, Answer>,
+        request: &Request,
+    ) -> Result<Answer, Status> {
+        endpoint.declaration.is_idempotent = true;
+        self.client.call(endpoint, request).await
+    }
+
+    /// The state of the fabric as its leader sees it. It is an error if no leader answers.
+    pub async fn status(&self) -> Result<api::FabricStatus, Status> {
+        let status = self.client.status().await?;
+
+        match status.stale {
+            true => Err(Status::unavailable(format!("a follower has answered: {status:?}"))),
+            false => Ok(status),
         }
-        let leader = reply.members.iter().find(|m| m.id == reply.leader_id);
-        self.leader.learn(&not_leader(leader.map_or("", |m| m.address.as_str())));
-        Err(Status::unavailable(format!("a member that does not lead answered: {reply:?}")))
     }
 
-    /// The VM with this name.
-    pub async fn vm(&self, name: &str) -> Result<rpc::Vm, Status> {
-        let request = rpc::ListVmsRequest { name: name.to_owned() };
-        let reply = self.call(async |mut c| c.list_vms(request.clone()).await).await?;
-        reply.vms.into_iter().next().ok_or_else(|| Status::not_found(format!("no VM {name}")))
+    /// The VM with this name or id.
+    pub async fn vm(&self, name: &str) -> Result<api::Vm, Status> {
+        let mut vms = self.client.vms("").await?;
+        vms.retain(|vm| vm.name == name);
+        if vms.is_empty() {
+            vms = self.client.vms(name).await?;
+        }
+
+        vms.into_iter().next().ok_or_else(|| Status::not_found(format!("no VM {name}")))
     }
 
     /// Waits until the coordinators know that this host has the VM.
@@ -102,70 +121,91 @@ impl Operator {
     }
 
     /// All hosts.
-    pub async fn hosts(&self) -> Result<Vec<rpc::Host>, Status> {
-        Ok(self.call(async |mut c| c.list_hosts(rpc::ListHostsRequest {}).await).await?.hosts)
+    pub async fn hosts(&self) -> Result<Vec<api::Host>, Status> {
+        self.client.hosts().await
     }
 
     /// Creates a group that runs only on request.
-    pub async fn group(&self, name: &str, vms: &[&str], policy: rpc::Policy) -> rpc::Group {
-        let request = rpc::CreateGroupRequest {
-            name: name.to_owned(),
-            vms: vms.iter().map(|v| (*v).to_owned()).collect(),
-            name_patterns: vec![],
-            policy: Some(policy),
-        };
-        self.call(async |mut c| c.create_group(request.clone()).await).await.expect("a group")
+    pub async fn group(&self, name: &str, vms: &[&str], policy: PolicyChanges) -> api::Group {
+        self.group_with(name, vms, GroupSettings { policy, ..GroupSettings::default() }).await
+    }
+
+    /// Creates a group with these settings.
+    pub async fn group_with(
+        &self,
+        name: &str,
+        vms: &[&str],
+        settings: GroupSettings,
+    ) -> api::Group {
+        let add_vms = vms.iter().map(|vm| (*vm).to_owned()).collect();
+        let settings = GroupSettings { name: Some(name.to_owned()), add_vms, ..settings };
+
+        self.call(api::group_calls::create(), &settings).await.expect("a group").group.group
     }
 
     /// All groups.
-    pub async fn groups(&self) -> Vec<rpc::Group> {
-        let reply = self.call(async |mut c| c.list_groups(rpc::ListGroupsRequest {}).await).await;
-        reply.expect("a list").groups
+    pub async fn groups(&self) -> Vec<api::Group> {
+        self.client.groups().await.expect("a list")
     }
 
-    /// Replaces a group's policy.
-    pub async fn edit_group(&self, group: &str, policy: rpc::Policy) -> rpc::Group {
-        let request = rpc::EditGroupRequest { group: group.to_owned(), policy: Some(policy) };
-        self.call(async |mut c| c.edit_group(request.clone()).await).await.expect("edited")
+    /// Changes a group's policy.
+    pub async fn edit_group(&self, group: &str, policy: PolicyChanges) -> api::Group {
+        self.edit_group_with(group, GroupSettings { policy, ..GroupSettings::default() }).await
+    }
+
+    /// Makes a change of a group that has no effect but its entry in the log.
+    pub async fn touch_group(&self, group: &str) {
+        let remarks = Some(uuid::Uuid::new_v4().to_string());
+
+        self.edit_group_with(group, GroupSettings { remarks, ..GroupSettings::default() }).await;
+    }
+
+    /// Changes any settings of a group.
+    pub async fn edit_group_with(&self, group: &str, settings: GroupSettings) -> api::Group {
+        self.call(api::group_calls::edit().of(group), &settings).await.expect("edited").group.group
     }
 
     /// Starts a backup of a VM.
-    pub async fn backup(&self, vm: &str, kind: rpc::BackupKind) -> rpc::Job {
+    pub async fn backup(&self, vm: &str, kind: api::BackupKind) -> api::Job {
         let job = self.try_backup(vm, kind).await;
         job.unwrap_or_else(|e| panic!("the backup of {vm} starts: {e}"))
     }
 
     /// Starts a backup of a VM, which may be refused.
-    pub async fn try_backup(&self, vm: &str, kind: rpc::BackupKind) -> Result<rpc::Job, Status> {
-        let request =
-            rpc::RunBackupRequest { vm: vm.to_owned(), kind: kind.into(), ..Default::default() };
-        let mut jobs = self.call(async |mut c| c.run_backup(request.clone()).await).await?.jobs;
+    pub async fn try_backup(&self, vm: &str, kind: api::BackupKind) -> Result<api::Job, Status> {
+        let request = api::BackupRequest { vm: vm.to_owned(), kind, ..Default::default() };
+        let mut jobs = self.call(api::job_calls::back_up(), &request).await?.jobs;
         assert_eq!(jobs.len(), 1, "one VM, one job");
         Ok(jobs.remove(0))
     }
 
     /// Cancels a job.
-    pub async fn cancel(&self, id: &str) -> Result<rpc::Job, Status> {
-        let request = rpc::CancelJobRequest { job_id: id.to_owned(), ..Default::default() };
-        self.call(async |mut c| c.cancel_job(request.clone()).await).await
+    pub async fn cancel(&self, id: &str) -> Result<api::Job, Status> {
+        Ok(self.call(api::job_calls::cancel().of(id), &()).await?.job)
     }
 
     /// The current state of a job.
-    pub async fn job(&self, id: &str) -> Result<rpc::Job, Status> {
-        let request = rpc::ListJobsRequest { job_id: id.to_owned(), ..Default::default() };
-        let reply = self.call(async |mut c| c.list_jobs(request.clone()).await).await?;
-        reply.jobs.into_iter().next().ok_or_else(|| Status::not_found(format!("no job {id}")))
+    pub async fn job(&self, id: &str) -> Result<api::Job, Status> {
+        self.client.job(id).await
     }
 
-    /// All jobs of a VM, newest first.
-    pub async fn jobs(&self, vm: &str) -> Vec<rpc::Job> {
-        let request = rpc::ListJobsRequest { vm: vm.to_owned(), ..Default::default() };
-        let reply = self.call(async |mut c| c.list_jobs(request.clone()).await).await;
-        reply.expect("a list").jobs
+    /// The jobs of hosts for a VM, or for all if `vm` is empty, newest first.
+    pub async fn jobs(&self, vm: &str) -> Vec<api::Job> {
+        use api::JobType::{Copy, GarbageCollection, Maintenance, Retrieval, Verification};
+
+        let query = api::JobQuery { vm: vm.to_owned(), ..Default::default() };
+        let mut jobs = self.client.jobs(query).await.expect("a list");
+        jobs.retain(|job| {
+            !matches!(
+                job.job_type,
+                Copy | Retrieval | Verification | Maintenance | GarbageCollection
+            )
+        });
+        jobs
     }
 
     /// Waits until a job has reached its final state.
-    pub async fn ended(&self, id: &str) -> rpc::Job {
+    pub async fn ended(&self, id: &str) -> api::Job {
         eventually(&format!("job {id} ends"), async || {
             let job = self.job(id).await.map_err(|e| e.to_string())?;
             if job.ended_unix_ms != 0 { Ok(job) } else { Err(format!("{job:?}")) }
@@ -174,7 +214,7 @@ impl Operator {
     }
 
     /// Waits until a job has ended with its data safe and its host clean.
-    pub async fn done(&self, id: &str) -> rpc::Job {
+    pub async fn done(&self, id: &str) -> api::Job {
         let job = self.ended(id).await;
         let good = job.state.starts_with("completed") && job.data_safe && job.host_clean;
         assert!(good && job.error_code.is_empty(), "both results are good: {job:?}");
@@ -182,7 +222,7 @@ impl Operator {
     }
 
     /// Runs a backup that must succeed, and returns its recovery point.
-    pub async fn backed_up(&self, vm: &str, kind: rpc::BackupKind) -> rpc::Point {
+    pub async fn backed_up(&self, vm: &str, kind: api::BackupKind) -> api::RecoveryPoint {
         let job = self.backup(vm, kind).await;
         let job = self.done(&job.job_id).await;
         // No smaller backup is assessed after its commit, except in a slow rise.
@@ -202,30 +242,41 @@ impl Operator {
     }
 
     /// Recovery points of a VM, oldest first.
-    pub async fn points(&self, vm: &str) -> Vec<rpc::Point> {
-        let request = rpc::ListPointsRequest { vm: vm.to_owned(), with_ways_back: false };
-        let reply = self.call(async |mut c| c.list_points(request.clone()).await).await;
-        let mut points = reply.expect("a list").points;
+    pub async fn points(&self, vm: &str) -> Vec<api::RecoveryPoint> {
+        let mut points = self.client.points(vm).await.expect("a list");
         points.sort_by_key(|p| p.committed_unix_ms);
         points
     }
 
     /// One recovery point.
-    pub async fn point(&self, vm: &str, id: &str) -> rpc::Point {
+    pub async fn point(&self, vm: &str, id: &str) -> api::RecoveryPoint {
         let points = self.points(vm).await;
         let found = points.iter().find(|p| p.point_id == id).cloned();
         found.unwrap_or_else(|| panic!("point {id:?} of {vm} among {points:?}"))
     }
 
     /// Starts a restore.
-    pub async fn restore(&self, request: rpc::RestoreRequest) -> Result<rpc::Job, Status> {
-        self.call(async |mut c| c.restore(request.clone()).await).await
+    pub async fn restore(&self, mut request: api::RestoreRequest) -> Result<api::Job, Status> {
+        if self.earlier_program().is_some() {
+            // That release does both without being asked, and refuses the keys.
+            request.connect = false;
+            request.again = false;
+        }
+
+        Ok(self.call(api::restore_calls::start(), &request).await?.job)
+    }
+
+    /// Starts a rollback.
+    pub async fn roll_back(&self, request: api::RollbackRequest) -> Result<api::Job, Status> {
+        Ok(self.call(api::rollback_calls::start(), &request).await?.job)
     }
 
     /// Runs an operator's command, with the connection options in the environment.
     #[must_use]
     pub fn cli(&self, args: &[&str]) -> Outcome {
-        run(args, &self.environment())
+        let program = self.earlier_program().cloned().unwrap_or_else(Program::native);
+
+        run_program(&program, args, &self.environment())
     }
 
     /// The environment in which the program acts as this operator.
@@ -245,10 +296,28 @@ impl Operator {
     }
 }
 
+/// The settings of a group that runs at this interval.
+#[must_use]
+pub fn every(interval_ms: u64) -> GroupSettings {
+    let rules = Some(vec![format!("every {}", period(interval_ms))]);
+
+    GroupSettings {
+        schedule: ScheduleChanges { rules, ..Default::default() },
+        ..Default::default()
+    }
+}
+
 /// Runs the program until it exits.
 #[must_use]
 pub fn run(args: &[&str], env: &[(&str, &std::ffi::OsStr)]) -> Outcome {
-    let output = std::process::Command::new(outrider())
+    run_program(&Program::native(), args, env)
+}
+
+/// Runs any program until it exits.
+#[must_use]
+pub fn run_program(program: &Program, args: &[&str], env: &[(&str, &std::ffi::OsStr)]) -> Outcome {
+    let output = program
+        .command()
         .args(args)
         .envs(env.iter().copied())
         .stdin(std::process::Stdio::null())

@@ -6,10 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use outrider_proto::rpc;
-
 use crate::command::cli;
 use crate::{Fabric, eventually};
+use outrider_api as api;
 
 const SEGMENT_HEADER: usize = 64;
 const ENTRY_PREFIX: usize = 48;
@@ -112,21 +111,21 @@ fn id(bytes: &[u8]) -> Id {
 impl Fabric {
     /// What the folders of all storage nodes hold of a point.
     #[must_use]
-    pub fn on_disk(&self, point: &rpc::Point) -> StoredReplicas {
+    pub fn on_disk(&self, point: &api::RecoveryPoint) -> StoredReplicas {
         let names: Vec<&str> = self.storage.iter().map(crate::process::Process::name).collect();
         self.on_disks_of(point, &names)
     }
 
     /// What the folders of these storage nodes hold of a point.
     #[must_use]
-    pub fn on_disks_of(&self, point: &rpc::Point, nodes: &[&str]) -> StoredReplicas {
+    pub fn on_disks_of(&self, point: &api::RecoveryPoint, nodes: &[&str]) -> StoredReplicas {
         let folders: Vec<_> =
             nodes.iter().map(|n| self.storage_dir(self.storage_place(n))).collect();
         examine(&folders, &point.manifest_id)
     }
 
     /// Asserts that each record of a point is intact on at least so many disks.
-    pub fn assert_stored(&self, point: &rpc::Point, copies: usize) {
+    pub fn assert_stored(&self, point: &api::RecoveryPoint, copies: usize) {
         let found = self.on_disk(point);
         let stored = found.records > 2 && found.fewest_copies >= copies.max(1);
         assert!(stored, "{copies} replicas of point {}: {found:?}", point.point_id);

@@ -3,7 +3,8 @@
 
 use std::path::{Path, PathBuf};
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_qemulab::{
     Cluster, Disk, Format, Installation, JournalCheck, Machine, Network, NewVm, Shape, image,
 };
@@ -47,7 +48,7 @@ pub struct DiskSnapshots(pub Vec<PathBuf>);
 
 impl QemuFabric {
     /// Starts a backup and waits until it reads data.
-    pub async fn in_the_middle(&self, vm: &str, kind: BackupKind) -> rpc::Job {
+    pub async fn in_the_middle(&self, vm: &str, kind: BackupKind) -> api::Job {
         let job = self.operator.backup(vm, kind).await;
         eventually("the backup is in its middle", async || {
             let now = self.operator.job(&job.job_id).await.map_err(|e| e.to_string())?;
@@ -172,7 +173,7 @@ impl QemuFabric {
         &mut self,
         name: &str,
         kind: BackupKind,
-    ) -> (rpc::Point, DiskSnapshots) {
+    ) -> (api::RecoveryPoint, DiskSnapshots) {
         // Also flushes what the boot left in memory.
         self.cluster.vm(name).expect("it runs").guest.stop().await.expect("it stops");
         let before = self.truth(name).await;
@@ -188,12 +189,12 @@ impl QemuFabric {
 
     /// Restores a point as a new VM on a host, starts it if `start` is set, and returns its
     /// definition.
-    pub async fn restored(&self, point: &rpc::Point, host: &str, start: bool) -> Machine {
+    pub async fn restored(&self, point: &api::RecoveryPoint, host: &str, start: bool) -> Machine {
         let name = format!("restored-{}", &point.point_id[..8]);
-        let request = rpc::RestoreRequest {
+        let request = api::RestoreRequest {
             point_id: point.point_id.clone(),
             to_host: host.to_owned(),
-            new_name: name.clone(),
+            name: name.clone(),
             power_on: start,
             ..Default::default()
         };
@@ -216,7 +217,7 @@ impl QemuFabric {
     /// Restores a point as a VM that stays off, and compares its disks with the checkpoint.
     pub async fn assert_restores_exactly(
         &self,
-        point: &rpc::Point,
+        point: &api::RecoveryPoint,
         truth: &DiskSnapshots,
         host: &str,
     ) {
@@ -234,7 +235,11 @@ impl QemuFabric {
 
     /// Restores a point as a new VM, checks its file systems with `e2fsck`, and boots it. Returns
     /// what its guest reports about its journal. The VM is removed afterwards.
-    pub async fn boots(&mut self, point: &rpc::Point, host: &str) -> (Vec<String>, JournalCheck) {
+    pub async fn boots(
+        &mut self,
+        point: &api::RecoveryPoint,
+        host: &str,
+    ) -> (Vec<String>, JournalCheck) {
         let sound = self.restored(point, host, false).await;
         for disk in &sound.disks {
             let scratch = self.dir().join("fsck");

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use outrider_api as api;
 use outrider_lab::GroupSetup;
-use outrider_proto::rpc;
 
 use crate::operator::Operator;
 use crate::process::Process;
@@ -12,11 +12,11 @@ use crate::{Fabric, eventually};
 
 /// A request for a running, connected copy of the VM on this host, under another name.
 #[must_use]
-pub fn copy_to(point: &rpc::Point, host: &str, name: &str) -> rpc::RestoreRequest {
-    rpc::RestoreRequest {
+pub fn copy_to(point: &api::RecoveryPoint, host: &str, name: &str) -> api::RestoreRequest {
+    api::RestoreRequest {
         point_id: point.point_id.clone(),
         to_host: host.to_owned(),
-        new_name: name.to_owned(),
+        name: name.to_owned(),
         power_on: true,
         connect: true,
         ..Default::default()
@@ -25,8 +25,8 @@ pub fn copy_to(point: &rpc::Point, host: &str, name: &str) -> rpc::RestoreReques
 
 /// A request that restores the VM itself in place, also repeatedly, without starting it.
 #[must_use]
-pub fn in_place(point: &rpc::Point) -> rpc::RestoreRequest {
-    rpc::RestoreRequest {
+pub fn in_place(point: &api::RecoveryPoint) -> api::RestoreRequest {
+    api::RestoreRequest {
         point_id: point.point_id.clone(),
         overwrite: true,
         again: true,
@@ -35,13 +35,13 @@ pub fn in_place(point: &rpc::Point) -> rpc::RestoreRequest {
 }
 
 /// Runs a restore, and returns its job after it has ended.
-pub async fn restored(fabric: &Fabric, request: rpc::RestoreRequest) -> rpc::Job {
+pub async fn restored(fabric: &Fabric, request: api::RestoreRequest) -> api::Job {
     let job = fabric.operator.restore(request).await.expect("the restore starts");
     fabric.operator.ended(&job.job_id).await
 }
 
 /// Runs a restore that must succeed, and returns its report as one text.
-pub async fn report(fabric: &Fabric, request: rpc::RestoreRequest) -> String {
+pub async fn report(fabric: &Fabric, request: api::RestoreRequest) -> String {
     let job = restored(fabric, request).await;
     assert!(job.state.starts_with("completed") && job.error_code.is_empty(), "{job:?}");
     job.warnings.join("\n")

@@ -1,7 +1,8 @@
 //! The bandwidth window of a host pauses jobs, and they go on afterwards.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{GateSpec, GuestWrite, WaitFor};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::http::{get, metric};
@@ -17,7 +18,7 @@ fn paused() -> String {
 }
 
 /// Waits until a job shows that it is paused.
-async fn until_paused(fabric: &Fabric, job: &rpc::Job, jobs: &str) {
+async fn until_paused(fabric: &Fabric, job: &api::Job, jobs: &str) {
     let says = format!("pauses {jobs} until ");
     eventually("the job shows the pause", async || {
         let job = fabric.operator.job(&job.job_id).await.map_err(|e| e.to_string())?;
@@ -83,8 +84,8 @@ async fn a_rollback_obeys_the_restore_limits_of_the_host_and_of_the_coordinators
     fabric.restart_agent_with("alpha", &paused()).await;
     fabric.agent("alpha").ready().await;
     done(&fabric, &["host", "limit", "alpha", "--restores", "64KiB"]);
-    let request = rpc::RestoreRequest { vm: "web".into(), rollback: true, ..Default::default() };
-    let rollback = fabric.operator.restore(request).await.expect("begun");
+    let request = api::RollbackRequest { vm: "web".into(), ..Default::default() };
+    let rollback = fabric.operator.roll_back(request).await.expect("begun");
     until_paused(&fabric, &rollback, "restores").await;
     assert_eq!(fabric.seen("web").await.enabled_state, 2, "it runs until the pause has ended");
 

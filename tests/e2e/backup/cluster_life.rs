@@ -1,10 +1,12 @@
 //! Backups in a cluster's daily life: shared volumes, drains, moves to another cluster, and limits
 //! and pauses that operators set.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{
     CheckpointOnMigration, CreateVm, DiskSource, Fault, FaultKind, GateSpec, WaitFor,
 };
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::http::{get, metric};
@@ -13,7 +15,7 @@ use outrider_tests::{Fabric, Plan, eventually};
 
 const GIB: u64 = 1 << 30;
 
-async fn job_shows(fabric: &Fabric, job: &rpc::Job, text: &str) {
+async fn job_shows(fabric: &Fabric, job: &api::Job, text: &str) {
     eventually(&format!("the job shows {text:?}"), async || {
         let job = fabric.operator.job(&job.job_id).await.map_err(|e| e.to_string())?;
         if job.reason.contains(text) { Ok(()) } else { Err(format!("{job:?}")) }
@@ -26,7 +28,7 @@ async fn backups_share_a_volume_keep_to_central_limits_and_give_way_to_a_drain()
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", 64 * MIB).await;
     fabric.vm("db", "beta", 8 * MIB).await;
-    let policy = rpc::Policy { checkpoint_space: 40 * GIB, ..rpc::Policy::default() };
+    let policy = PolicyChanges { checkpoint_space: Some(40 * GIB), ..PolicyChanges::default() };
     fabric.operator.group("all", &["web", "db"], policy).await;
     let space = FaultKind::LowSpace { csv: "Volume1".into(), free: 54 * GIB };
     fabric.lab.set_fault(Fault::new(space)).await.expect("in force");
@@ -83,7 +85,7 @@ async fn a_vm_that_moves_to_another_cluster_stays_in_its_group_and_keeps_its_poi
     let fabric = Fabric::start(Plan { coordinator_settings: settings, ..Plan::default() }).await;
     let far = fabric.second_cluster("far", "gamma").await;
     let made = fabric.vm("web", "alpha", 8 * MIB).await;
-    fabric.operator.group("nightly", &["web"], rpc::Policy::default()).await;
+    fabric.operator.group("nightly", &["web"], PolicyChanges::default()).await;
     fabric.operator.backed_up("web", BackupKind::Full).await;
     let old = done(&fabric, &["vm", "list"])["vms"][0]["vm"].as_str().expect("an id").to_owned();
 
@@ -110,7 +112,7 @@ async fn a_vm_that_is_imported_beside_its_stopped_original_is_an_alarm_until_it_
     let fabric = Fabric::start(Plan::default()).await;
     let far = fabric.second_cluster("far", "gamma").await;
     let made = fabric.vm("web", "alpha", 8 * MIB).await;
-    fabric.operator.group("nightly", &["web"], rpc::Policy::default()).await;
+    fabric.operator.group("nightly", &["web"], PolicyChanges::default()).await;
     fabric.operator.backed_up("web", BackupKind::Full).await;
     let old = done(&fabric, &["vm", "list"])["vms"][0]["vm"].as_str().expect("an id").to_owned();
 

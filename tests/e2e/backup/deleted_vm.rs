@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{HoldSpec, WaitFor, When};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -99,7 +100,7 @@ async fn cleanup_of_a_vm_deleted_in_mid_backup_is_suspended_until_it_returns() {
     assert_eq!(points.len(), 1, "history stays: {points:?}");
 
     // The VM returns under its GUID. Its cleanup is due again, and its old base is not used.
-    let request = rpc::RestoreRequest {
+    let request = api::RestoreRequest {
         point_id: point.point_id.clone(),
         to_host: "beta".to_owned(),
         keep_guid: true,
@@ -121,7 +122,7 @@ async fn cleanup_of_a_vm_deleted_in_mid_backup_is_suspended_until_it_returns() {
     let cleanup = fabric.operator.ended(&cleanup.job_id).await;
     assert!(cleanup.host_clean, "{cleanup:?}");
     let next = fabric.operator.backed_up("doomed", BackupKind::Incremental).await;
-    assert_eq!(next.kind(), BackupKind::Full, "its base is given up: {next:?}");
+    assert_eq!(next.kind, "full", "its base is given up: {next:?}");
     fabric.assert_restores_exactly(&next, "alpha").await;
     fabric.assert_clean("doomed").await;
 

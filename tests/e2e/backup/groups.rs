@@ -1,11 +1,12 @@
 //! Protection groups are changed, paused, previewed and deleted. Every VM that leaves a group is
 //! reported.
 
+use outrider_api::BackupKind;
 use outrider_lab::VmShape;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::refused;
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::Outcome;
+use outrider_tests::operator::every;
 use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::{Value, json};
 
@@ -191,8 +192,7 @@ async fn a_calendar_is_planned_ahead_kept_by_a_change_of_policy_and_runs_at_its_
 
     // The call `EditGroup` carries only a policy.
     let known = fabric.operator.groups().await.remove(0);
-    let policy = known.policy.clone().expect("a policy");
-    fabric.operator.edit_group("cycle", policy.clone()).await;
+    fabric.operator.edit_group("cycle", known.policy.into()).await;
     let after = fabric.operator.groups().await.remove(0);
     assert_eq!(after.schedule.expect("the calendar stays").rules, [rule]);
 
@@ -200,13 +200,12 @@ async fn a_calendar_is_planned_ahead_kept_by_a_change_of_policy_and_runs_at_its_
         fabric.operator.jobs("web").await.pop().ok_or_else(|| "no job".to_owned())
     })
     .await;
-    assert_eq!((job.backup_kind(), job.why.as_str()), (BackupKind::Full, "scheduled"), "{job:?}");
+    assert_eq!((job.backup_kind.as_str(), job.why.as_str()), ("full", "scheduled"), "{job:?}");
     fabric.operator.done(&job.job_id).await;
     let begun = job.created_unix_ms / 60_000 * 60_000;
     assert_eq!(runs[0]["at_unix_ms"], json!(begun), "at its minute");
 
-    let every = outrider_proto::rpc::Policy { every_ms: 7_200_000, ..policy };
-    fabric.operator.edit_group("cycle", every).await;
+    fabric.operator.edit_group_with("cycle", every(7_200_000)).await;
     let after = fabric.operator.groups().await.remove(0);
     assert!(after.schedule.is_none(), "an interval takes its place: {after:?}");
 }

@@ -3,10 +3,10 @@
 //! checkpoint in a migration. In all cases the job ends with its data safe and its host clean. Its
 //! recovery point and the next incremental restore to the exact bytes.
 
+use outrider_api::BackupKind;
 use outrider_lab::{
     CheckpointOnMigration, ControlError, GateSpec, HoldSpec, MigrationKind, WaitFor, When,
 };
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};

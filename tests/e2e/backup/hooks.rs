@@ -6,8 +6,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use outrider_api::BackupKind;
 use outrider_lab::{GateSpec, MigrationKind, WaitFor};
-use outrider_proto::rpc::{BackupKind, Policy};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -48,8 +49,11 @@ async fn only_hooks_that_the_group_names_and_the_host_permits_run() {
     let dir = folder.path();
     let fabric = Fabric::start(plan(dir)).await;
     fabric.vm("web", "alpha", 8 * MIB).await;
-    let policy =
-        Policy { before_command: "note".into(), after_command: "note".into(), ..Policy::default() };
+    let policy = PolicyChanges {
+        before_command: Some("note".into()),
+        after_command: Some("note".into()),
+        ..PolicyChanges::default()
+    };
     fabric.operator.group("nightly", &["web"], policy).await;
     let job = fabric.operator.backup("web", BackupKind::Full).await;
     let job = fabric.operator.done(&job.job_id).await;
@@ -96,8 +100,11 @@ async fn after_a_move_the_host_that_ends_the_job_runs_the_command_after() {
     let dir = folder.path();
     let fabric = Fabric::start(plan(dir)).await;
     fabric.vm("web", "alpha", 16 * MIB).await;
-    let policy =
-        Policy { before_command: "note".into(), after_command: "note".into(), ..Policy::default() };
+    let policy = PolicyChanges {
+        before_command: Some("note".into()),
+        after_command: Some("note".into()),
+        ..PolicyChanges::default()
+    };
     fabric.operator.group("nightly", &["web"], policy).await;
     let budget = GateSpec { vm: "web".into(), host: Some("alpha".into()), budget: 4 * MIB };
     let gate = fabric.lab.set_gate(budget).await.expect("set");

@@ -3,8 +3,10 @@
 
 use std::path::Path;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{DiskSource, Fault, FaultKind, GateSpec, GuestWrite, WaitFor};
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan};
@@ -20,7 +22,12 @@ fn changed_chunks(before: &Path, after: &Path) -> u64 {
 }
 
 /// Compares the exact bytes of two checkpoints chunk by chunk, for all disks.
-async fn changed_between(fabric: &Fabric, vm: &str, a: &rpc::Point, b: &rpc::Point) -> u64 {
+async fn changed_between(
+    fabric: &Fabric,
+    vm: &str,
+    a: &api::RecoveryPoint,
+    b: &api::RecoveryPoint,
+) -> u64 {
     let mut changed = 0;
     for place in 0..b.disks.len() {
         let mut raw = Vec::new();
@@ -39,7 +46,7 @@ async fn a_vm_with_small_writes_is_advised_to_use_smaller_chunks_and_then_sends_
     let storage_node_settings = "patches = false\n".to_owned();
     let fabric = Fabric::start(Plan { storage_node_settings, ..Plan::default() }).await;
     fabric.vm("sql", "alpha", 64 * MIB).await;
-    fabric.operator.group("daily", &["sql"], rpc::Policy::default()).await;
+    fabric.operator.group("daily", &["sql"], PolicyChanges::default()).await;
     let write_and_back_up = async |seed| {
         for offset in (0..64 * MIB).step_by(CHUNK) {
             let write = GuestWrite::at("sql", 0, offset, 4096, seed + offset);
@@ -57,7 +64,7 @@ async fn a_vm_with_small_writes_is_advised_to_use_smaller_chunks_and_then_sends_
     let notes = [(); 2].map(|()| fabric.operator.cli(&edit).stderr.contains("stored in full"));
     assert_eq!(notes, [true, false], "only a change has that cost");
     let full = fabric.operator.backed_up("sql", BackupKind::Incremental).await;
-    assert_eq!(full.kind(), BackupKind::Full, "{full:?}");
+    assert_eq!(full.kind, "full", "{full:?}");
     let (small, is_advised) = write_and_back_up(2).await;
     assert!(!is_advised, "{small:?}");
     fabric.assert_restores_exactly(&small, "alpha").await;
@@ -79,7 +86,7 @@ async fn full_and_incrementals_restore_exactly_and_read_only_changes() {
     let size: u64 = made.disks.iter().map(|d| d.size).sum();
 
     let full = fabric.operator.backed_up(vm, BackupKind::Full).await;
-    assert_eq!(full.kind(), BackupKind::Full);
+    assert_eq!(full.kind, "full");
     fabric.assert_restores_exactly(&full, "alpha").await;
     fabric.assert_clean(vm).await;
 
@@ -88,7 +95,7 @@ async fn full_and_incrementals_restore_exactly_and_read_only_changes() {
         let read_before = fabric.bytes_read(vm, None).await;
         fabric.write(vm, MIB, seed).await;
         let point = fabric.operator.backed_up(vm, BackupKind::Incremental).await;
-        assert_eq!(point.kind(), BackupKind::Incremental, "no fall-back: {point:?}");
+        assert_eq!(point.kind, "incremental", "no fall-back: {point:?}");
         let read = fabric.bytes_read(vm, None).await - read_before;
         let changed = changed_between(&fabric, vm, &before, &point).await;
         // Besides the changes, the backup reads a random sample of 0.5% of the data that tracking
@@ -122,7 +129,7 @@ async fn a_backup_after_a_restore_in_place_is_exact() {
     fabric.assert_next_incremental_is_exact(vm, 31).await;
     let incarnation = fabric.operator.vm(vm).await.expect("known").incarnation;
 
-    let request = rpc::RestoreRequest {
+    let request = api::RestoreRequest {
         point_id: full.point_id.clone(),
         overwrite: true,
         keep_guid: true,
@@ -142,7 +149,7 @@ async fn a_backup_after_a_restore_in_place_is_exact() {
     fabric.write(vm, MIB, 32).await;
     let after = fabric.operator.backed_up(vm, BackupKind::Incremental).await;
     assert!(after.incarnation > incarnation, "the incarnation grew: {after:?}");
-    assert_ne!(after.kind(), BackupKind::Incremental, "the base is void: {after:?}");
+    assert_ne!(after.kind, "incremental", "the base is void: {after:?}");
     fabric.assert_restores_exactly(&after, "beta").await;
     fabric.assert_clean(vm).await;
     fabric.assert_next_incremental_is_exact(vm, 33).await;

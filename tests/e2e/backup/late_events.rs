@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{Fault, FaultKind, GateSpec, HostShape, MigrationKind, WaitFor};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -12,7 +13,7 @@ use outrider_tests::{Fabric, Plan, eventually};
 const VM: &str = "traveller";
 
 /// Starts a backup and blocks it in the middle of its reads.
-async fn half_way(fabric: &Fabric, kind: BackupKind) -> (rpc::Job, u64) {
+async fn half_way(fabric: &Fabric, kind: BackupKind) -> (api::Job, u64) {
     let host = fabric.seen(VM).await.host;
     let spec = GateSpec { vm: VM.into(), host: Some(host), budget: 4 * MIB };
     let gate = fabric.lab.set_gate(spec).await.expect("a gate");
@@ -27,7 +28,7 @@ async fn moves(fabric: &Fabric) {
 }
 
 /// Opens the gate, and checks that the same job ends successfully after running on both hosts.
-async fn followed(fabric: &Fabric, job: &rpc::Job, gate: u64) {
+async fn followed(fabric: &Fabric, job: &api::Job, gate: u64) {
     fabric.lab.release_gate(gate).await.expect("open");
     let job = fabric.operator.done(&job.job_id).await;
     let hosts: BTreeSet<&str> = job.attempts.iter().map(|a| a.host.as_str()).collect();

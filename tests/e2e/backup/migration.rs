@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use outrider_api::BackupKind;
 use outrider_format::segment::SegmentKind;
 use outrider_lab::{Fault, FaultKind, GateSpec, HoldSpec, MigrationKind, WaitFor, When};
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::corruption;
 use outrider_tests::fabric::MIB;
 use outrider_tests::http::{get, metric};
@@ -56,7 +57,7 @@ async fn a_migration_in_a_backup_neither_reads_nor_sends_again_what_is_stored() 
     // With small chunks a leaf page covers 8 MiB. Sixteen pages have data, and four are processed
     // at a time.
     fabric.vm(vm, "alpha", 256 * MIB).await;
-    let policy = rpc::Policy { chunk_size: 64 << 10, ..Default::default() };
+    let policy = PolicyChanges { chunk_size: Some(64 << 10), ..Default::default() };
     fabric.operator.group("travellers", &[vm], policy).await;
     let written = 128 * MIB;
     let in_work = 4 * 8 * MIB;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_api::BackupKind;
 use outrider_hyperv::HyperV;
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::lease::Lease;
@@ -13,7 +14,6 @@ use outrider_hypervisor::{BackupSource, Checkpoint, CheckpointRequest};
 use outrider_lab::MigrationKind;
 use outrider_process::runtime::clock::{Clock, SystemClock};
 use outrider_proto::ids::{JobId, LeaseEpoch, VmGuid};
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::fabric::MIB;
 use outrider_tests::install::InstallLine;
 use outrider_tests::operator::{Outcome, run};
@@ -230,11 +230,11 @@ async fn a_host_that_is_removed_clean_leaves_nothing_and_its_name_is_free() {
     fabric.lab.migrate("one", "beta", MigrationKind::Live).await.expect("moved");
     fabric.operator.placed_on("one", "beta").await;
     let point = fabric.operator.backed_up("one", BackupKind::Incremental).await;
-    assert_eq!(point.kind(), BackupKind::Full, "{point:?}");
+    assert_eq!(point.kind, "full", "{point:?}");
     let reported = point.reasons.iter().any(|r| r.contains("gamma left the fabric"));
     assert!(reported, "{:?}", point.reasons);
     let point = fabric.operator.backed_up("two", BackupKind::Incremental).await;
-    assert_eq!(point.kind(), BackupKind::Incremental, "{point:?}");
+    assert_eq!(point.kind, "incremental", "{point:?}");
 
     // A host joins again with the same name and a new key. With `--force`, the agent is removed,
     // and what could not be cleaned is listed.

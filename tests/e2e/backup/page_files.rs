@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_disk::guest::{Limits, page_files};
 use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
 use outrider_disk::{RangeSet, RawDisk, export, open_disk};
 use outrider_lab::{CreateVm, DiskSource, GuestWrite};
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::command::text;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -118,12 +120,17 @@ fn left_out(truth: &Path) -> RangeSet {
 }
 
 /// Exports a point and compares it with the checkpoint: zeros in `excluded`, exact bytes elsewhere.
-async fn assert_exact_but(fabric: &Fabric, vm: &str, point: &rpc::Point, excluded: &RangeSet) {
+async fn assert_exact_but(
+    fabric: &Fabric,
+    vm: &str,
+    point: &api::RecoveryPoint,
+    excluded: &RangeSet,
+) {
     let truth = truth(fabric, vm, point).await;
     assert_is(fabric, point, &truth, excluded);
 }
 
-fn assert_is(fabric: &Fabric, point: &rpc::Point, truth: &Path, excluded: &RangeSet) {
+fn assert_is(fabric: &Fabric, point: &api::RecoveryPoint, truth: &Path, excluded: &RangeSet) {
     let folder = fabric.dir().join(format!("export-{}", point.point_id));
     let to = folder.display().to_string();
     let args = ["export", "--json", "--point", &point.point_id, "--to", &to];
@@ -145,13 +152,17 @@ fn assert_is(fabric: &Fabric, point: &rpc::Point, truth: &Path, excluded: &Range
     std::fs::remove_dir_all(folder).expect("removed");
 }
 
-async fn truth(fabric: &Fabric, vm: &str, point: &rpc::Point) -> PathBuf {
+async fn truth(fabric: &Fabric, vm: &str, point: &api::RecoveryPoint) -> PathBuf {
     let checkpoint = point.checkpoint_id.parse().expect("a GUID");
     fabric.lab.truth_path(vm, checkpoint, 0).await.expect("recorded").expect("kept")
 }
 
-fn policy(skip_page_files: bool) -> rpc::Policy {
-    rpc::Policy { skip_page_files, require_all_disks: true, ..Default::default() }
+fn policy(skip_page_files: bool) -> PolicyChanges {
+    PolicyChanges {
+        skip_page_files: Some(skip_page_files),
+        require_all_disks: Some(true),
+        ..Default::default()
+    }
 }
 
 fn edit(fabric: &Fabric, switch: &str) {
@@ -220,7 +231,7 @@ async fn page_files_are_left_out_and_everything_else_is_exact_point_after_point(
     let elsewhere = RangeSet::single(39 * MIB + 12_345, 50_000);
     guest_writes(&fabric, vm, &elsewhere, 12).await;
     let second = fabric.operator.backed_up(vm, BackupKind::Incremental).await;
-    assert_eq!(second.kind(), BackupKind::Incremental, "{second:?}");
+    assert_eq!(second.kind, "incremental", "{second:?}");
     assert_exact_but(&fabric, vm, &second, &excluded).await;
     let sent = second.stats.expect("figures").sent_bytes;
     assert!(sent < MIB, "{sent} sent of what changed in page files");
@@ -229,7 +240,7 @@ async fn page_files_are_left_out_and_everything_else_is_exact_point_after_point(
     // changed since the last point.
     edit(&fabric, "--skip-page-files=false");
     let third = fabric.operator.backed_up(vm, BackupKind::Incremental).await;
-    assert_eq!(third.kind(), BackupKind::Incremental, "{third:?}");
+    assert_eq!(third.kind, "incremental", "{third:?}");
     assert_exact_but(&fabric, vm, &third, &RangeSet::new()).await;
     fabric.assert_restores_exactly(&third, "beta").await;
 
@@ -237,11 +248,11 @@ async fn page_files_are_left_out_and_everything_else_is_exact_point_after_point(
     // counts as swap.
     edit(&fabric, "--skip-page-files");
     let fourth = fabric.operator.backed_up(vm, BackupKind::Incremental).await;
-    assert_eq!(fourth.kind(), BackupKind::Incremental, "{fourth:?}");
+    assert_eq!(fourth.kind, "incremental", "{fourth:?}");
     assert_exact_but(&fabric, vm, &fourth, &excluded).await;
     guest_writes(&fabric, vm, &RangeSet::single(SWAP.0, 4096), 13).await;
     let fifth = fabric.operator.backed_up(vm, BackupKind::Incremental).await;
-    assert_eq!(fifth.kind(), BackupKind::Incremental, "{fifth:?}");
+    assert_eq!(fifth.kind, "incremental", "{fifth:?}");
     assert_exact_but(&fabric, vm, &fifth, &excluded.subtract(&swap)).await;
     // Older points are unchanged.
     assert_is(&fabric, &full, &kept, &excluded);

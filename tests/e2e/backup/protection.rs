@@ -1,7 +1,7 @@
 //! A VM that is reported as protected can be restored. For any other VM, the reason is reported.
 
+use outrider_api::BackupKind;
 use outrider_lab::{CreateVm, DiskSource, VmShape};
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::Outcome;
 use outrider_tests::{Fabric, Plan, eventually};

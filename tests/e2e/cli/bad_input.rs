@@ -4,13 +4,13 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use outrider_api::BackupKind;
 use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
 use outrider_lab::{CreateVm, DiskSource};
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_proto::error_code;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::BackupKind;
 use outrider_proto::time::DAY;
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::{Outcome, run};

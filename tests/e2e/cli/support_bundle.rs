@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 
+use outrider_api::BackupKind;
 use outrider_lab::{Fault, FaultKind, VmShape};
 use outrider_proto::role::Role;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, restored};

@@ -1,6 +1,6 @@
 //! Names, times and files as a Windows administrator writes them.
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api::BackupKind;
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan};

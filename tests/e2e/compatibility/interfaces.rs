@@ -123,6 +123,15 @@ fn routes_keep_their_paths_and_roles() {
 }
 
 #[test]
+fn routes_that_look_at_all_vms_keep_refusing_scoped_users() {
+    let calls = crate::console::permissions::permissions().into_iter();
+    let unscoped = calls.filter(|call| call.refuses_scoped);
+    let routes = unscoped.map(|call| format!("{} {}", call.method, call.path));
+
+    Pins::load("unscoped-routes").assert_equal(&routes.collect());
+}
+
+#[test]
 fn the_protobuf_schema_keeps_its_names_numbers_and_types() {
     let schema = outrider_proto::rpc::SCHEMA.lines().map(str::to_owned);
     Pins::load("protobuf").assert_equal(&schema.collect());

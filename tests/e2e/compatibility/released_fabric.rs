@@ -11,8 +11,8 @@ mod standby;
 use std::fs::File;
 use std::path::Path;
 
+use outrider_api::BackupKind;
 use outrider_process::secret::kek::load_kek;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan};
 use serde_json::Value;

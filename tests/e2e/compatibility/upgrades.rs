@@ -4,15 +4,16 @@
 //! `OUTRIDER_EARLIER` is the path of that release's program. `.ci/full upgrades` builds it.
 
 mod agreement;
+mod command_line;
 mod load;
 mod outdated;
 mod restores;
 
+use outrider_api::{Alarm, BackupKind, RecoveryPoint};
 use outrider_lab::{GateSpec, WaitFor};
-use outrider_proto::rpc::{Alarm, BackupKind, Point};
 use outrider_state::levels::LEVEL;
 use outrider_tests::binary::Program;
-use outrider_tests::command::{cli, done, text};
+use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -52,7 +53,7 @@ async fn replace(fabric: &mut Fabric, member: Member, program: Program) {
 }
 
 /// Returns the recovery point of that backup.
-async fn upgrade_during_backup(fabric: &mut Fabric, member: Member, seed: u64) -> Point {
+async fn upgrade_during_backup(fabric: &mut Fabric, member: Member, seed: u64) -> RecoveryPoint {
     fabric.write(VM, 6 * MIB, seed).await;
     let gate = GateSpec { vm: VM.to_owned(), host: None, budget: 2 * MIB };
     let gate = fabric.lab.set_gate(gate).await.expect("a gate");
@@ -163,30 +164,6 @@ async fn enable_standby(fabric: &Fabric) {
     done(fabric, &["standby", "enable", "gold", "--to-host", "beta"]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a program of an earlier release; see docs/internals/testing.md"]
-async fn the_command_line_is_upgraded_before_the_coordinators() {
-    let fabric = Fabric::start(Plan { earlier: true, ..Plan::default() }).await;
-    let folder = tempfile::tempdir().expect("a folder");
-
-    enable_standby(&fabric).await;
-    standby_is_ready(&fabric).await;
-    done(&fabric, &["standby", "failover", "--vm", SHOP, "--planned", "--dry-run"]);
-
-    done(&fabric, &["user", "token", "create", "script", "--role", "viewer"]);
-    done(&fabric, &["user", "token", "remove", "script"]);
-
-    let settings = folder.path().join("settings.json");
-    std::fs::write(&settings, cli(&fabric, &["settings", "export"]).stdout).expect("written");
-    done(&fabric, &["settings", "apply", text(&settings)]);
-
-    let address = folder.path().join("nas");
-    done(&fabric, &["target", "add", "nas", text(&address), "--allow-local"]);
-    done(&fabric, &["target", "edit", "nas", "--bandwidth-limit", "0"]);
-    let target = done(&fabric, &["target", "list"])["targets"][0].take();
-    assert_eq!(target["bandwidth"], serde_json::json!([]), "{target}");
-}
-
 async fn standby_is_ready(fabric: &Fabric) {
     eventually("the standby is ready", async || {
         let standby = done(fabric, &["standby", "list"])["standbys"][0].take();
@@ -207,7 +184,7 @@ async fn fail_over_and_back(fabric: &Fabric, seed: u64) {
     running_shop(fabric, "alpha").await;
     let on_original = fabric.operator.backed_up(SHOP, BackupKind::Incremental).await;
     let checkpoint_id = on_standby.checkpoint_id;
-    fabric.assert_exports_exactly(&Point { checkpoint_id, ..on_original }).await;
+    fabric.assert_exports_exactly(&RecoveryPoint { checkpoint_id, ..on_original }).await;
 }
 
 /// Asserts that only this host runs the VM, and returns its GUID there.

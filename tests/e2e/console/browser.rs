@@ -2,11 +2,14 @@
 
 use std::path::PathBuf;
 
+use outrider_api as api;
 use outrider_proto::role::Role;
-use outrider_proto::rpc;
+use outrider_proto::time::DAY_MS;
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::browser::{self, Browser};
 use outrider_tests::fabric::MIB;
 use outrider_tests::https::Client;
+use outrider_tests::operator::every;
 use outrider_tests::{Fabric, Plan, eventually};
 
 use crate::console::http::{console, logged_in, user};
@@ -99,8 +102,7 @@ async fn a_vm_is_backed_up_and_restored_in_three_clicks_from_the_first_screen() 
         format!("[alerts]\nrestores = true\nwebhooks = [{{ url = 'http://{hook}/' }}]");
     let mut fabric = Fabric::start(Plan { coordinator_settings, ..Plan::default() }).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;
-    let daily = rpc::Policy { every_ms: 86_400_000, ..rpc::Policy::default() };
-    fabric.operator.group("servers", &[VM], daily).await;
+    fabric.operator.group_with("servers", &[VM], every(DAY_MS)).await;
     let place = console(&mut fabric, 0).await;
     let password = user(&fabric, "Ann", "admin").await;
     let browser = Browser::open(1440, 900, false);
@@ -172,8 +174,8 @@ async fn a_viewer_on_a_phone_sees_everything_and_is_offered_no_changes() {
     }
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("mail", "beta", 16 * MIB).await;
-    fabric.operator.group("servers", &["mail"], rpc::Policy::default()).await;
-    fabric.operator.backed_up("mail", rpc::BackupKind::Full).await;
+    fabric.operator.group("servers", &["mail"], PolicyChanges::default()).await;
+    fabric.operator.backed_up("mail", api::BackupKind::Full).await;
     let place = console(&mut fabric, 0).await;
     let password = user(&fabric, "bob", "viewer").await;
     let browser = Browser::open(390, 844, true);

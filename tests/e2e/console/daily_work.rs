@@ -1,12 +1,17 @@
 //! An administrator's daily work, by clicking in Chromium.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{
     DiskSource, Fault, FaultKind, GateSpec, MigrationKind, NicSetup, VmSetup, WaitFor,
 };
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_proto::time::DAY_MS;
+use outrider_settings::group::GroupSettings;
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::browser::{self, Browser};
 use outrider_tests::corruption::corrupt_disk_chunks;
 use outrider_tests::fabric::MIB;
+use outrider_tests::operator::every;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 
@@ -15,8 +20,8 @@ use super::http::{console, user};
 use crate::backup::migration::quiet;
 use crate::retention::unusual_change::encrypt;
 
-pub(super) fn daily() -> rpc::Policy {
-    rpc::Policy { every_ms: 86_400_000, ..rpc::Policy::default() }
+pub(super) fn daily() -> GroupSettings {
+    every(DAY_MS)
 }
 
 /// A browser in which an administrator is logged in.
@@ -28,7 +33,7 @@ pub(super) async fn administrator(fabric: &mut Fabric, width: u32, height: u32) 
     browser
 }
 
-pub(super) async fn await_condition(fabric: &Fabric, vm: &str, condition: &str) -> rpc::Vm {
+pub(super) async fn await_condition(fabric: &Fabric, vm: &str, condition: &str) -> api::Vm {
     eventually(&format!("{vm} is {condition}"), async || {
         let vm = fabric.operator.vm(vm).await.map_err(|error| error.to_string())?;
         if vm.condition == condition { Ok(vm) } else { Err(format!("{vm:?}")) }
@@ -63,7 +68,7 @@ async fn recovery_points_are_verified_held_locked_deleted_and_undeleted() {
     }
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", 4 * MIB).await;
-    fabric.operator.group("servers", &["web"], daily()).await;
+    fabric.operator.group_with("servers", &["web"], daily()).await;
     let older = fabric.operator.backed_up("web", BackupKind::Full).await;
     let newer = fabric.operator.backed_up("web", BackupKind::Incremental).await;
     let browser = administrator(&mut fabric, 1440, 1200).await;
@@ -124,7 +129,7 @@ async fn a_lost_vm_comes_back_as_it_was_and_others_as_copies_disks_and_instantly
     let setup = VmSetup { nics: vec![NicSetup::on("External")], ..VmSetup::default() };
     fabric.lab.set_up_vm("erp", setup).await.expect("connected");
     fabric.vm("web", "alpha", 4 * MIB).await;
-    fabric.operator.group("servers", &["erp", "web"], daily()).await;
+    fabric.operator.group_with("servers", &["erp", "web"], daily()).await;
     let point = fabric.operator.backed_up("erp", BackupKind::Full).await;
     fabric.operator.backed_up("web", BackupKind::Full).await;
     fabric.lab.delete_vm("erp").await.expect("deleted");
@@ -181,10 +186,8 @@ async fn the_map_and_the_job_show_a_backup_that_follows_its_vm() {
     }
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("sql", "alpha", 192 * MIB).await;
-    fabric
-        .operator
-        .group("servers", &["sql"], rpc::Policy { chunk_size: 64 << 10, ..daily() })
-        .await;
+    let policy = PolicyChanges { chunk_size: Some(64 << 10), ..PolicyChanges::default() };
+    fabric.operator.group_with("servers", &["sql"], GroupSettings { policy, ..daily() }).await;
     let browser = administrator(&mut fabric, 1440, 900).await;
     browser.press("Cluster map").await;
     let running_on = |host: &str| format!("//*[@data-key={host:?}]//li[@class='busy']");
@@ -252,7 +255,7 @@ async fn after_an_unusual_change_the_held_point_is_offered_until_the_change_is_c
     }
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("erp", "alpha", 40 * MIB).await;
-    fabric.operator.group("servers", &["erp"], daily()).await;
+    fabric.operator.group_with("servers", &["erp"], daily()).await;
     let clean = fabric.operator.backed_up("erp", BackupKind::Full).await;
     encrypt(&fabric, "erp", 20 * MIB).await;
     fabric.operator.backed_up("erp", BackupKind::Incremental).await;
@@ -287,7 +290,7 @@ async fn a_problem_begins_with_its_cause_and_its_remedy_is_a_button() {
     fabric.vm("erp", "alpha", 4 * MIB).await;
     let disks = [4, 8].map(|size| DiskSource::Empty { size: size * MIB, block_size: 1 << 20 });
     fabric.vm_with(QUOTED, "beta", disks.into()).await;
-    fabric.operator.group("servers", &["erp"], daily()).await;
+    fabric.operator.group_with("servers", &["erp"], daily()).await;
     deny_checkpoints(&fabric, "erp").await;
     fabric.operator.backup("erp", BackupKind::Full).await;
     await_condition(&fabric, "erp", "failing").await;
@@ -299,7 +302,7 @@ async fn a_problem_begins_with_its_cause_and_its_remedy_is_a_button() {
     browser.shows("outrider job show").await;
     assert!(browser.fits_its_window());
 
-    browser.press("Add to a group").await;
+    browser.press(&format!("Add to a group: {QUOTED}")).await;
     browser.press("Add").await;
     assert_eq!(await_condition(&fabric, QUOTED, "never-backed-up").await.group_name, "servers");
     browser.press("Show the job").await;
@@ -320,7 +323,7 @@ async fn a_problem_begins_with_its_cause_and_its_remedy_is_a_button() {
     browser.press("More").await;
     browser.press("Pause").await;
     await_condition(&fabric, QUOTED, "paused").await;
-    browser.press("Resume").await;
+    browser.press(&format!("Resume: {QUOTED}")).await;
     await_condition(&fabric, QUOTED, "never-backed-up").await;
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }

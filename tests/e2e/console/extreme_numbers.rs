@@ -3,8 +3,9 @@
 //! The numbers' places come from the OpenAPI document. Each is tried alone in a request that is
 //! otherwise valid, so that it gets past the checks of names, at which generated requests mostly end.
 
+use outrider_api::BackupKind;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{BackupKind, Policy};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::fabric::MIB;
 use outrider_tests::https::Client;
 use outrider_tests::{Fabric, Plan};
@@ -22,7 +23,7 @@ async fn no_time_or_number_in_a_request_causes_a_panic() {
     }
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", MIB).await;
-    fabric.operator.group("gold", &["web"], Policy::default()).await;
+    fabric.operator.group("gold", &["web"], PolicyChanges::default()).await;
     let point = fabric.operator.backed_up("web", BackupKind::Full).await.point_id;
     let client = Client::new(console(&mut fabric, 0).await, &fabric.identity(Role::Operator, "op"));
     let root = logged_in(&client, "root", &user(&fabric, "root", "admin").await);

@@ -1,7 +1,8 @@
 //! What guards an operation over gRPC also guards it over HTTP.
 
+use outrider_api::BackupKind;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{BackupKind, Policy};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::fabric::MIB;
 use outrider_tests::https::Client;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -26,7 +27,7 @@ async fn holds_locks_and_the_second_approver_also_bind_administrators_and_their_
     let coordinator_settings = "[retention]\nsecond_approver = true\n".to_owned();
     let mut fabric = Fabric::start(Plan { coordinator_settings, ..Plan::default() }).await;
     fabric.vm("web", "alpha", 4 * MIB).await;
-    fabric.operator.group("gold", &["web"], Policy::default()).await;
+    fabric.operator.group("gold", &["web"], PolicyChanges::default()).await;
     for kind in [BackupKind::Full, BackupKind::Incremental] {
         fabric.operator.backed_up("web", kind).await;
     }

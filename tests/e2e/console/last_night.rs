@@ -1,7 +1,7 @@
 //! The first question of each morning: which backup failed, why, and how it is repeated.
 
+use outrider_api::BackupKind;
 use outrider_lab::{DiskSource, Fault, FaultKind};
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::browser::{self, Browser};
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
@@ -30,7 +30,7 @@ async fn mixed_run() -> Fabric {
     };
     fabric.lab.set_fault(Fault::new(kind).on_vm("mail")).await.expect("in force");
 
-    fabric.operator.group("nightly", &["mail", "web", "SQL-1"], daily()).await;
+    fabric.operator.group_with("nightly", &["mail", "web", "SQL-1"], daily()).await;
     done(&fabric, &["backup", "run", "--group", "nightly"]);
     await_counts(&fabric, [1, 1, 1]).await;
     fabric
@@ -100,7 +100,7 @@ async fn a_day_on_which_a_run_left_a_member_out_is_not_green() {
     for name in ["mail", "web"] {
         fabric.vm(name, "alpha", 4 * MIB).await;
     }
-    fabric.operator.group("nightly", &["mail", "web"], daily()).await;
+    fabric.operator.group_with("nightly", &["mail", "web"], daily()).await;
     done(&fabric, &["backup", "run", "--group", "nightly", "--wait"]);
 
     // Only scheduled runs leave a paused VM out.

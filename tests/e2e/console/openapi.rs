@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
+use outrider_api::BackupKind;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{BackupKind, Policy};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::fabric::MIB;
 use outrider_tests::https::Client;
 use outrider_tests::{Fabric, Plan};
@@ -22,7 +23,7 @@ async fn generated_requests_get_the_answers_that_the_openapi_document_describes(
     }
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", 4 * MIB).await;
-    fabric.operator.group("gold", &["web"], Policy::default()).await;
+    fabric.operator.group("gold", &["web"], PolicyChanges::default()).await;
     fabric.operator.backed_up("web", BackupKind::Full).await;
     let job = fabric.operator.jobs("web").await.remove(0);
     // Generated restores name arbitrary folders and addresses. Without agents they stay pending.

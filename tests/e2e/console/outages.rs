@@ -1,9 +1,11 @@
 //! What a browser shows while its coordinator is lost.
 
-use outrider_proto::rpc;
+use outrider_api as api;
+use outrider_proto::time::DAY_MS;
 use outrider_tests::browser::{self, Browser};
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
+use outrider_tests::operator::every;
 use outrider_tests::{Fabric, Plan, eventually};
 
 use super::browser::{is_open_to_all, log_in, picture};
@@ -32,9 +34,8 @@ async fn a_frozen_coordinator_is_noticed_without_a_click_and_a_slow_operation_is
     }
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", 4 * MIB).await;
-    let daily = rpc::Policy { every_ms: 86_400_000, ..rpc::Policy::default() };
-    fabric.operator.group("gold", &["web"], daily).await;
-    fabric.operator.backed_up("web", rpc::BackupKind::Full).await;
+    fabric.operator.group_with("gold", &["web"], every(DAY_MS)).await;
+    fabric.operator.backed_up("web", api::BackupKind::Full).await;
     let password = user(&fabric, "Ann", "admin").await;
     let browser = Browser::open(1366, 768, false);
     log_in(&browser, console(&mut fabric, 0).await, "Ann", &password).await;

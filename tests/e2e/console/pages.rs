@@ -1,9 +1,11 @@
 //! The audit log, the calendar, the forecast and the settings in a browser.
 
-use outrider_proto::rpc;
+use outrider_api as api;
+use outrider_proto::time::DAY_MS;
 use outrider_tests::browser::{self, Browser};
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
+use outrider_tests::operator::every;
 use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::json;
 
@@ -21,11 +23,10 @@ async fn old_audit_values_are_found_and_dates_forecasts_and_files_are_not_misrea
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", 4 * MIB).await;
     done(&fabric, &["group", "create", "gold", "--vm", "web", "--keep-daily", "365"]);
-    fabric.operator.backed_up("web", rpc::BackupKind::Full).await;
+    fabric.operator.backed_up("web", api::BackupKind::Full).await;
     done(&fabric, &["group", "edit", "gold", "--keep-daily", "7"]);
     for days in (2..).take(PAGE_SIZE) {
-        let policy = rpc::Policy { every_ms: days * 86_400_000, ..rpc::Policy::default() };
-        fabric.operator.edit_group("gold", policy).await;
+        fabric.operator.edit_group_with("gold", every(days * DAY_MS)).await;
     }
     let password = user(&fabric, "Ann", "admin").await;
     let browser = Browser::open(1366, 768, false);

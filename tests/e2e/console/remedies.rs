@@ -127,7 +127,7 @@ async fn a_message_names_the_controls_of_the_console_instead_of_options() {
             "turn it off with Stop backups when the window closes",
         ),
         ("use `--planned`", "use Planned failover"),
-        ("add --kit FILE", "add --kit of the command line"),
+        ("add --kit FILE", "add the command-line option --kit"),
         ("VM \"a --force\" is off", "VM \"a --force\" is off"),
     ] {
         let script = format!(

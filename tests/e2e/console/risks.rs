@@ -1,6 +1,6 @@
 //! The default path through the console is the safe one, and the other one can be taken.
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api::BackupKind;
 use outrider_tests::browser;
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
@@ -18,7 +18,7 @@ async fn restoring_many_vms_in_an_attack_replaces_the_encrypted_one_from_its_cle
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("erp", "alpha", 40 * MIB).await;
     fabric.vm("web", "beta", 4 * MIB).await;
-    fabric.operator.group("servers", &["erp", "web"], daily()).await;
+    fabric.operator.group_with("servers", &["erp", "web"], daily()).await;
     fabric.operator.backed_up("web", BackupKind::Full).await;
     let clean = fabric.operator.backed_up("erp", BackupKind::Full).await;
     encrypt(&fabric, "erp", 20 * MIB).await;
@@ -47,7 +47,7 @@ async fn many_vms_are_restored_from_the_points_that_the_plan_has_shown() {
     }
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("erp", "alpha", 4 * MIB).await;
-    fabric.operator.group("servers", &["erp"], daily()).await;
+    fabric.operator.group_with("servers", &["erp"], daily()).await;
     let shown = fabric.operator.backed_up("erp", BackupKind::Full).await;
     let browser = administrator(&mut fabric, 1440, 900).await;
 
@@ -70,7 +70,7 @@ async fn a_new_user_gets_the_groups_that_are_ticked() {
     }
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("erp", "alpha", 4 * MIB).await;
-    fabric.operator.group("servers", &["erp"], daily()).await;
+    fabric.operator.group_with("servers", &["erp"], daily()).await;
     let browser = administrator(&mut fabric, 1440, 900).await;
 
     browser.press("Users").await;

@@ -1,6 +1,7 @@
 //! A rollback in a browser.
 
-use outrider_proto::rpc;
+use outrider_api as api;
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::browser::{self, Browser};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan};
@@ -17,8 +18,8 @@ async fn the_restore_page_offers_a_rollback_whose_plan_comes_before_its_start() 
     }
     let mut fabric = Fabric::start(Plan::default()).await;
     let original = fabric.vm(VM, "alpha", 4 * MIB).await;
-    fabric.operator.group("gold", &[VM], rpc::Policy::default()).await;
-    let point = fabric.operator.backed_up(VM, rpc::BackupKind::Full).await;
+    fabric.operator.group("gold", &[VM], PolicyChanges::default()).await;
+    let point = fabric.operator.backed_up(VM, api::BackupKind::Full).await;
     fabric.write(VM, MIB, 7).await;
 
     let password = user(&fabric, "Ann", "restore-operator").await;

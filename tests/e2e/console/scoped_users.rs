@@ -2,9 +2,10 @@
 
 use std::io::{BufRead, BufReader};
 
+use outrider_api::BackupKind;
 use outrider_lab::{Fault, FaultKind, MigrationKind};
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{BackupKind, Policy};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::fabric::MIB;
 use outrider_tests::https::Client;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -15,7 +16,7 @@ use crate::console::http::{console, documented, logged_in, user};
 /// Gives a VM a group, a recovery point, a move, a failed job and an alarm.
 async fn with_history(fabric: &Fabric, vm: &str, group: &str) {
     fabric.vm(vm, "alpha", 4 * MIB).await;
-    fabric.operator.group(group, &[vm], Policy::default()).await;
+    fabric.operator.group(group, &[vm], PolicyChanges::default()).await;
     fabric.operator.backed_up(vm, BackupKind::Full).await;
     fabric.lab.migrate(vm, "beta", MigrationKind::Live).await.expect("it moves");
     let denied = FaultKind::MethodReturns { method: "CreateSnapshot".into(), code: 32769 };
@@ -81,6 +82,7 @@ async fn a_user_scoped_to_groups_finds_no_trace_of_other_vms() {
     for (path, place) in [
         ("/overview", "/total"),
         ("/status", "/status/points"),
+        ("/status", "/status/vms_at_risk"),
         ("/failures", "/failures"),
         ("/statistics", "/statistics/ever/failed"),
         ("/hosts", "/hosts/1/vms"),

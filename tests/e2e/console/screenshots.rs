@@ -1,8 +1,10 @@
 //! Takes the manual's screenshots of a new, a healthy and a troubled fabric, and of the live demo.
 //! `docs/images/regenerate` runs it.
 
+use outrider_api::BackupKind;
 use outrider_lab::{DiskSource, MigrationKind, WaitFor};
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::group::GroupSettings;
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::browser::{self, Browser};
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::{DEADLINE, within};
@@ -42,8 +44,12 @@ async fn the_pages_of_the_manual_fit_their_window() {
         fabric.vm_with(vm, host, disks.into()).await;
     }
     make_group(&browser).await;
-    let throttled = rpc::Policy { chunk_size: 64 << 10, bandwidth_limit: 6 * MIB, ..daily() };
-    fabric.operator.group("databases", &["sql"], throttled).await;
+    let policy = PolicyChanges {
+        chunk_size: Some(64 << 10),
+        bandwidth_limit: Some(6 * MIB),
+        ..PolicyChanges::default()
+    };
+    fabric.operator.group_with("databases", &["sql"], GroupSettings { policy, ..daily() }).await;
     for vm in &VMS[1..] {
         fabric.operator.backed_up(vm, BackupKind::Full).await;
     }

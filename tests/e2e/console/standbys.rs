@@ -1,6 +1,7 @@
 //! Standby VMs in a browser.
 
-use outrider_proto::rpc;
+use outrider_api as api;
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::browser::{self, Browser};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan};
@@ -18,8 +19,8 @@ async fn a_vm_gets_a_standby_and_fails_over_by_clicking() {
     let mut fabric = Fabric::start(Plan::default()).await;
     let second = fabric.second_cluster("dr", "dr1").await;
     fabric.vm(VM, "alpha", 4 * MIB).await;
-    fabric.operator.group("gold", &[VM], rpc::Policy::default()).await;
-    let point = fabric.operator.backed_up(VM, rpc::BackupKind::Full).await;
+    fabric.operator.group("gold", &[VM], PolicyChanges::default()).await;
+    let point = fabric.operator.backed_up(VM, api::BackupKind::Full).await;
     let password = user(&fabric, "Ann", "admin").await;
     let browser = Browser::open(1280, 900, false);
     log_in(&browser, console(&mut fabric, 0).await, "Ann", &password).await;
@@ -73,13 +74,13 @@ async fn a_failover_after_an_unusual_change_offers_the_points_as_a_list() {
     let mut fabric = Fabric::start(Plan::default()).await;
     let second = fabric.second_cluster("dr", "dr1").await;
     fabric.vm("erp", "alpha", 40 * MIB).await;
-    fabric.operator.group("gold", &["erp"], rpc::Policy::default()).await;
-    let clean = fabric.operator.backed_up("erp", rpc::BackupKind::Full).await;
+    fabric.operator.group("gold", &["erp"], PolicyChanges::default()).await;
+    let clean = fabric.operator.backed_up("erp", api::BackupKind::Full).await;
     let enable = ["standby", "enable", "gold", "--to-host", "dr1"];
     outrider_tests::command::done(&fabric, &enable);
     crate::standby::holds(&fabric, "erp", &clean).await;
     crate::retention::unusual_change::encrypt(&fabric, "erp", 20 * MIB).await;
-    fabric.operator.backed_up("erp", rpc::BackupKind::Incremental).await;
+    fabric.operator.backed_up("erp", api::BackupKind::Incremental).await;
     fabric.alarm("unusual-change").await;
     fabric.agent("alpha").kill();
     crate::standby::host_is_lost(&fabric, "alpha").await;

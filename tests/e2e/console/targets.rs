@@ -1,6 +1,7 @@
 //! Off-site targets in a browser.
 
-use outrider_proto::rpc;
+use outrider_api as api;
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::browser::{self, Browser};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan};
@@ -18,8 +19,8 @@ async fn a_target_is_added_filled_by_a_policy_and_removed_by_clicking() {
     }
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 4 * MIB).await;
-    fabric.operator.group("gold", &[VM], rpc::Policy::default()).await;
-    fabric.operator.backed_up(VM, rpc::BackupKind::Full).await;
+    fabric.operator.group("gold", &[VM], PolicyChanges::default()).await;
+    fabric.operator.backed_up(VM, api::BackupKind::Full).await;
     let password = user(&fabric, "Ann", "admin").await;
     let browser = Browser::open(1280, 900, false);
     log_in(&browser, console(&mut fabric, 0).await, "Ann", &password).await;
@@ -94,7 +95,7 @@ async fn a_target_is_added_filled_by_a_policy_and_removed_by_clicking() {
     assert!(std::fs::read_dir(folder).expect("a folder").next().is_some(), "its copies stay");
     browser.visit("alarms");
     browser.shows("is no longer copied").await;
-    browser.press("Confirm the stop").await;
+    browser.click("//button[starts-with(., 'Confirm the stop: ')]").await;
     browser.click("//dialog//button[@type='submit']").await;
     browser.shows("Done").await;
     assert_eq!(browser.complaints(), Vec::<String>::new());

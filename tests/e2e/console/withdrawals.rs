@@ -72,6 +72,9 @@ async fn an_administrator_remains_and_a_scope_widens_only_when_that_is_asked_for
     for (method, user, body, status) in [
         ("PATCH", "root", r#"{"role": "viewer"}"#, 409),
         ("DELETE", "root", "{}", 409),
+        // Without a certificate, the caller would be shut out for good.
+        ("PATCH", "root", r#"{"role": "viewer", "force": true}"#, 409),
+        ("DELETE", "root", r#"{"force": true}"#, 409),
         ("PATCH", "ann", r#"{"role": "admin"}"#, 409),
         ("PATCH", "ann", r#"{"groups": []}"#, 400),
     ] {

@@ -9,8 +9,8 @@ use outrider_harness::sick_disk::{SickDisk, Sickness};
 use outrider_process::identity::Identity;
 use outrider_process::net::leader::{Delivery, LeaderClient};
 use outrider_proto::role::Role;
-use outrider_proto::rpc;
 use outrider_proto::status::{in_doubt, not_leader};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::fabric::{MIB, free_address};
 use outrider_tests::process::Process;
 use outrider_tests::wait::{DEADLINE, within};
@@ -163,7 +163,7 @@ async fn start_with_disks() -> (Fabric, Vec<SickDisk>) {
 async fn stalls_that_pass_from_disk_to_disk_cause_no_election() {
     const STALL: Duration = Duration::from_millis(4500);
     let (fabric, disks) = start_with_disks().await;
-    fabric.operator.group("all", &["db"], rpc::Policy::default()).await;
+    fabric.operator.group("all", &["db"], PolicyChanges::default()).await;
     let reigns = || {
         let logs = fabric.coordinators.iter().map(|process| process.logged());
         logs.map(|log| log.matches("this member leads").count()).sum::<usize>()
@@ -176,7 +176,7 @@ async fn stalls_that_pass_from_disk_to_disk_cause_no_election() {
             tokio::time::sleep(STALL).await;
             stalled.iter().for_each(|disk| disk.set(Sickness::default()).expect("set"));
         };
-        tokio::join!(fabric.operator.edit_group("all", rpc::Policy::default()), end_stall);
+        tokio::join!(fabric.operator.touch_group("all"), end_stall);
         back_up(&fabric);
     }
     assert_eq!(reigns(), reigns_before);

@@ -4,10 +4,10 @@
 use std::io::Read;
 use std::process::{Child, Stdio};
 
+use outrider_api::BackupKind;
 use outrider_lab::{GateSpec, WaitFor};
 use outrider_process::net::leader::known_coordinators;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::BackupKind;
 use outrider_proto::time::DAY;
 use outrider_tests::binary::Program;
 use outrider_tests::config::{ConfigWriter, REALM};

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_api::BackupKind;
 use outrider_format::segment::SegmentKind;
-use outrider_proto::rpc::BackupKind;
 use outrider_proto::state_backup::HEAD_PREFIX;
 use outrider_tests::coordinator_loss::copy_folder;
 use outrider_tests::corruption;
@@ -176,7 +176,7 @@ async fn followed(operator: &Operator) {
         let status = operator.status().await.map_err(|e| e.to_string())?;
         let hosts = operator.hosts().await.map_err(|e| e.to_string())?;
         let attached = hosts.iter().filter(|host| host.state == "up").count();
-        let online = status.storage.iter().filter(|s| s.node.as_ref().is_some_and(|n| n.online));
+        let online = status.storage.iter().filter(|s| s.online);
         if attached == 2 && online.count() == 1 { Ok(()) } else { Err(format!("{hosts:?}")) }
     })
     .await;

@@ -2,12 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::Comparison;
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::secret::kek::KeyEncryptionKey;
 use outrider_process::secret::kit::{RecoveryKit, today};
 use outrider_proto::ids::FabricId;
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::text;
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::{Outcome, run};
@@ -136,15 +137,15 @@ async fn all_coordinators_are_lost_minutes_after_a_commit_and_everything_comes_b
     // The host was active in the meantime. So the next backup trusts no base, and is exact.
     fabric.write(VM, 4 * MIB, 6).await;
     let next = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
-    assert_eq!(next.kind(), BackupKind::ConsistencyCheck, "{next:?}");
+    assert_eq!(next.kind, "consistency check", "{next:?}");
     fabric.assert_restores_exactly(&next, "alpha").await;
     fabric.write(VM, 2 * MIB, 7).await;
     let after = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
-    assert_eq!(after.kind(), BackupKind::Incremental, "one check is enough: {after:?}");
+    assert_eq!(after.kind, "incremental", "one check is enough: {after:?}");
     fabric.assert_restores_exactly(&after, "alpha").await;
     let status = fabric.operator.status().await.expect("a status");
     let unconfirmed =
-        |s: &rpc::StatusReply| s.alarms.iter().any(|a| a.contains("confirm-recovery"));
+        |s: &api::FabricStatus| s.alarms.iter().any(|a| a.contains("confirm-recovery"));
     assert!(unconfirmed(&status), "{status:?}");
     let confirmed =
         tokio::task::block_in_place(|| fabric.operator.cli(&["fabric", "confirm-recovery"]));
@@ -188,7 +189,7 @@ async fn an_empty_coordinator_reports_that_its_fabric_exists() {
     eventually("it names the way out", async || {
         let status = fabric.operator.status().await.map_err(|e| e.to_string())?;
         let named = status.alarms.iter().any(|a| a.contains("outrider coordinator recover --kit"));
-        let made = status.layout.is_some_and(|l| !l.pgs.is_empty());
+        let made = status.layout.is_some_and(|l| l.pg_count > 0);
         assert!(!made, "no layout over existing chunks");
         if named { Ok(()) } else { Err(format!("{:?}", status.alarms)) }
     })

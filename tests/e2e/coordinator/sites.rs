@@ -1,6 +1,7 @@
 //! A fabric on two sites loses one of them, and gets it back. The commands are the manual's.
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_tests::command::{cli, done, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -44,7 +45,7 @@ async fn status_shows(fabric: &Fabric, line: &str) {
     .await;
 }
 
-async fn next_point(fabric: &Fabric, vm: &str, seed: u64) -> rpc::Point {
+async fn next_point(fabric: &Fabric, vm: &str, seed: u64) -> api::RecoveryPoint {
     fabric.write(vm, MIB, seed).await;
     fabric.operator.backed_up(vm, BackupKind::Incremental).await
 }

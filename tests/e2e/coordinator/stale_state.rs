@@ -4,8 +4,10 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_format::segment::SegmentKind;
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::command::done;
 use outrider_tests::coordinator_loss::copy_folder;
 use outrider_tests::fabric::MIB;
@@ -21,13 +23,13 @@ pub(crate) fn plan(coordinators: usize, storage: usize, min_durable: usize) -> P
 }
 
 /// Creates a VM and backs it up with the shared keys.
-pub(crate) async fn shared_point(fabric: &Fabric, vm: &str) -> rpc::Point {
+pub(crate) async fn shared_point(fabric: &Fabric, vm: &str) -> api::RecoveryPoint {
     fabric.vm(vm, "alpha", 8 * MIB).await;
     fabric.operator.backed_up(vm, BackupKind::Full).await
 }
 
 /// Creates a VM and backs it up in a group of the same name, which has keys of its own.
-pub(crate) async fn own_keys_point(fabric: &Fabric, vm: &str) -> rpc::Point {
+pub(crate) async fn own_keys_point(fabric: &Fabric, vm: &str) -> api::RecoveryPoint {
     fabric.vm(vm, "alpha", 8 * MIB).await;
     done(fabric, &["group", "create", vm, "--every", "0s", "--vm", vm, "--own-keys"]);
     fabric.operator.backed_up(vm, BackupKind::Full).await
@@ -65,7 +67,10 @@ async fn has_group(fabric: &Fabric, name: &str) -> bool {
 }
 
 /// Asserts that garbage collection waits for the operator, lets it run, and exports the points.
-pub(crate) async fn assert_points_survive_collection(fabric: &Fabric, points: &[&rpc::Point]) {
+pub(crate) async fn assert_points_survive_collection(
+    fabric: &Fabric,
+    points: &[&api::RecoveryPoint],
+) {
     fabric.alarm("recovery-unconfirmed").await;
     fabric.assert_points_return(points).await;
     let status = done(fabric, &["storage", "gc", "status"]).to_string();
@@ -89,9 +94,9 @@ async fn a_data_folder_that_was_put_back_takes_over_newer_keys_and_the_newer_lay
     fabric.start_coordinator(0).await;
     eventually("it leads", async || fabric.operator.vm("erp").await.map_err(|e| e.to_string()))
         .await;
-    fabric.operator.group("busy", &["erp"], rpc::Policy::default()).await;
+    fabric.operator.group("busy", &["erp"], PolicyChanges::default()).await;
     for _ in 0..300 {
-        fabric.operator.edit_group("busy", rpc::Policy::default()).await;
+        fabric.operator.touch_group("busy").await;
     }
     fabric.start_coordinator(0).await;
     fabric.start_storage(0..2).await;
@@ -176,7 +181,7 @@ async fn assert_refuses(fabric: &mut Fabric, old: std::ops::Range<usize>) {
     assert_eq!(backups(fabric), before);
 }
 
-async fn recover(fabric: &mut Fabric, points: &[&rpc::Point]) {
+async fn recover(fabric: &mut Fabric, points: &[&api::RecoveryPoint]) {
     let kit = fabric.recovery_kit().await;
     for point in points {
         fabric.assert_exports_offline(&kit, point).await;

@@ -27,7 +27,14 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("outrider-state", &["outrider-postgres", "outrider-settings", "outrider-proto"]),
     (
         "outrider-control",
-        &["outrider-postgres", "outrider-proto", "outrider-process", "outrider-state"],
+        &[
+            "outrider-api",
+            "outrider-settings",
+            "outrider-postgres",
+            "outrider-proto",
+            "outrider-process",
+            "outrider-state",
+        ],
     ),
     ("outrider-raft", &["outrider-proto", "outrider-process", "outrider-format", "outrider-state"]),
     (
@@ -222,6 +229,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     (
         "outrider-sim",
         &[
+            "outrider-api",
+            "outrider-settings",
             "outrider-footprint",
             "outrider-postgres",
             "outrider-offsite",
@@ -304,7 +313,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     (
         "outrider-kubernetes",
-        &["outrider-api", "outrider-client", "outrider-process", "outrider-proto", "outrider-setup"],
+        &[
+            "outrider-api",
+            "outrider-client",
+            "outrider-process",
+            "outrider-proto",
+            "outrider-setup",
+        ],
     ),
     (
         "outrider-reader",
@@ -322,7 +337,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("outrider-setup", &["outrider-proto", "outrider-process", "outrider-settings"]),
-    ("outrider-client", &["outrider-api", "outrider-proto", "outrider-process"]),
+    (
+        "outrider-client",
+        &["outrider-settings", "outrider-api", "outrider-proto", "outrider-process"],
+    ),
     ("outrider-terminal", &["outrider-proto"]),
 ];
 

@@ -3,9 +3,10 @@
 
 use std::io::{Cursor, Write};
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_harness::object_store::{ObjectServer, ServerKind};
 use outrider_lab::{CreateVm, DiskSource, VmShape};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{done, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -179,7 +180,7 @@ pub(super) fn plan_with_the_guides_hosts() -> Plan {
 }
 
 /// A fabric with the recovery kit, the group and the guest's files that the guides name.
-async fn with_a_windows_guest() -> (Fabric, rpc::Point) {
+async fn with_a_windows_guest() -> (Fabric, api::RecoveryPoint) {
     let coordinator_settings = "retention = { delete_delay = \"1s\" }\n".to_owned();
     let plan = Plan { coordinator_settings, ..plan_with_the_guides_hosts() };
     let mut fabric = Fabric::start(plan).await;

@@ -2,9 +2,9 @@
 //! attack that ends with a new fabric.
 #![cfg(target_os = "linux")]
 
+use outrider_api::BackupKind;
 use outrider_harness::object_store::{ObjectServer, ServerKind};
 use outrider_lab::Comparison;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::Fabric;
 use outrider_tests::command::{done, text};
 use outrider_tests::fabric::MIB;

@@ -4,8 +4,8 @@
 
 use std::path::Path;
 
+use outrider_api as api;
 use outrider_lab::Comparison;
-use outrider_proto::rpc;
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::coordinator_loss::copy_folder;
 use outrider_tests::fabric::MIB;
@@ -21,7 +21,7 @@ const COORDINATORS: &str = "operations/coordinators.md";
 /// The VM of [`backed_up`].
 const VM: &str = "ledger";
 
-async fn assert_restores_and_backs_up(fabric: &Fabric, point: &rpc::Point, seed: u64) {
+async fn assert_restores_and_backs_up(fabric: &Fabric, point: &api::RecoveryPoint, seed: u64) {
     fabric.assert_restores_exactly(point, "beta").await;
     fabric.assert_next_incremental_is_exact(VM, seed).await;
 }

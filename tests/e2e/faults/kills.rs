@@ -13,7 +13,8 @@ pub(crate) mod qemu;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use outrider_proto::rpc;
+use outrider_api as api;
+use outrider_tests::operator::Operator;
 use outrider_tests::restores::in_place;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan};
@@ -36,21 +37,21 @@ pub(crate) enum Victim {
 pub(crate) trait SweptHost {
     fn fabric(&self) -> &Fabric;
     /// Makes a running VM and its recovery point, and then changes its disk.
-    async fn prepare(&mut self, name: &str) -> rpc::Point;
+    async fn prepare(&mut self, name: &str) -> api::RecoveryPoint;
     /// Kills processes, and starts those again that a service manager would.
     async fn kill(&mut self, victim: Victim, step: &str);
     /// Does what a running job asks of the operator.
-    async fn assist(&mut self, _job: &rpc::Job) {}
+    async fn assist(&mut self, _job: &api::Job) {}
     /// Compares the restored VM with the point, and removes it.
-    async fn verify(&mut self, point: &rpc::Point, victim: Victim);
+    async fn verify(&mut self, point: &api::RecoveryPoint, victim: Victim);
     /// Whether the host would still know the VM after its process has died.
     fn has_definition(&self) -> bool {
         true
     }
     /// Checks that the VM would start with its old data or with that of the point, or not at all.
-    async fn assert_whole_or_hidden(&self, point: &rpc::Point);
+    async fn assert_whole_or_hidden(&self, point: &api::RecoveryPoint);
     /// Like [`Self::verify`], for a VM that has kept its files.
-    async fn verify_rollback(&mut self, point: &rpc::Point, victim: Victim);
+    async fn verify_rollback(&mut self, point: &api::RecoveryPoint, victim: Victim);
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,20 +67,24 @@ impl SweptJob {
         matches!(self, Self::Rollback | Self::QuickRollback)
     }
 
-    pub(crate) fn request(self, point: &rpc::Point) -> rpc::RestoreRequest {
-        if !self.is_rollback() {
+    pub(crate) async fn start(self, operator: &Operator, point: &api::RecoveryPoint) -> api::Job {
+        let started = if self.is_rollback() {
+            let request = api::RollbackRequest {
+                point_id: point.point_id.clone(),
+                again: true,
+                quick: self == Self::QuickRollback,
+                power_on: true,
+                ..api::RollbackRequest::default()
+            };
+            operator.roll_back(request).await
+        } else {
             let instant = self == Self::Instant;
-            return rpc::RestoreRequest { instant, power_on: true, ..in_place(point) };
-        }
+            operator
+                .restore(api::RestoreRequest { instant, power_on: true, ..in_place(point) })
+                .await
+        };
 
-        rpc::RestoreRequest {
-            point_id: point.point_id.clone(),
-            rollback: true,
-            again: true,
-            quick: self == Self::QuickRollback,
-            power_on: true,
-            ..rpc::RestoreRequest::default()
-        }
+        started.expect("it starts")
     }
 }
 
@@ -107,8 +112,7 @@ pub(crate) async fn sweep(
     loop {
         let point = host.prepare(&format!("vm{}", rand::random::<u32>())).await;
         let mut breakpoints = Breakpoints::set(host.fabric().dir());
-        let mut job =
-            host.fabric().operator.restore(kind.request(&point)).await.expect("it starts");
+        let mut job = kind.start(&host.fabric().operator, &point).await;
         let (mut kills, mut last_kill, mut folders) = (0, Instant::now(), BTreeSet::new());
         let mut calls: Vec<String> = Vec::new();
         while job.ended_unix_ms == 0 {

@@ -1,10 +1,11 @@
 //! Each WMI request of a job fails in turn, before its effect and after it. A failed read costs the job
 //! nothing. After a failed change, the job completes or reports what is true, and the VM exists.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{
     DiskSource, Fault, FaultKind, GateSpec, GuestWrite, MigrationKind, VmState, WaitFor,
 };
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, in_place, planned};
 use outrider_tests::wait::DEADLINE;
@@ -97,7 +98,7 @@ async fn sweep(scenario: Scenario, failures: Failures) {
 /// One job, with one failing request.
 struct Round<'a> {
     fabric: &'a Fabric,
-    point: &'a rpc::Point,
+    point: &'a api::RecoveryPoint,
     scenario: Scenario,
     position: u32,
     code: u32,
@@ -151,21 +152,30 @@ impl Round<'_> {
         fabric.lab.set_fault(Fault::new(fault).on_host(host)).await.expect("in force");
 
         let copy = copy_to(point, host, &self.copy_name());
-        let in_place = rpc::RestoreRequest { power_on: true, ..in_place(point) };
+        let in_place = api::RestoreRequest { power_on: true, ..in_place(point) };
         let request = match self.scenario {
             Scenario::Backup | Scenario::Migration => {
                 return fabric.operator.backup(VM, BackupKind::Incremental).await.job_id;
             }
-            Scenario::Copy => rpc::RestoreRequest { highly_available: true, ..copy },
-            Scenario::InstantRecovery => rpc::RestoreRequest { instant: true, ..copy },
+            Scenario::Copy => api::RestoreRequest { highly_available: true, ..copy },
+            Scenario::InstantRecovery => api::RestoreRequest { instant: true, ..copy },
             Scenario::InPlace => in_place,
             Scenario::InPlaceWithNewGuid => {
                 // The VM gets another identity in each round.
                 let replace = fabric.seen(VM).await.id.to_string();
-                rpc::RestoreRequest { new_guid: true, replace, ..in_place }
+                api::RestoreRequest { new_guid: true, replace, ..in_place }
             }
             Scenario::Rollback => {
-                rpc::RestoreRequest { rollback: true, overwrite: false, ..in_place }
+                let request = api::RollbackRequest {
+                    point_id: point.point_id.clone(),
+                    again: true,
+                    power_on: true,
+                    ..Default::default()
+                };
+                let started = eventually("the rollback starts", async || {
+                    fabric.operator.roll_back(request.clone()).await.map_err(|it| it.to_string())
+                });
+                return started.await.job_id;
             }
         };
 
@@ -192,7 +202,7 @@ impl Round<'_> {
     }
 
     /// Waits for the end of the job, and shuts a VM down if the job asks for that.
-    async fn ended(&self, job_id: &str) -> rpc::Job {
+    async fn ended(&self, job_id: &str) -> api::Job {
         let mut has_shut_down = false;
         eventually("the job ends", async || {
             let job = self.fabric.operator.job(job_id).await.map_err(|error| error.to_string())?;
@@ -209,7 +219,7 @@ impl Round<'_> {
         .await
     }
 
-    async fn check_backup(&self, job: &rpc::Job) {
+    async fn check_backup(&self, job: &api::Job) {
         let fabric = self.fabric;
         assert_eq!(job.data_safe, !job.point_id.is_empty(), "{job:?}");
         if job.data_safe {
@@ -227,7 +237,7 @@ impl Round<'_> {
         assert_eq!(fabric.seen(VM).await.enabled_state, RUNNING);
     }
 
-    async fn check_copy(&self, job: &rpc::Job) {
+    async fn check_copy(&self, job: &api::Job) {
         let fabric = self.fabric;
         assert_eq!(fabric.seen(VM).await.enabled_state, RUNNING, "the original is untouched");
         assert!(!job.host_clean || planned(fabric).await.is_empty(), "{job:?}");
@@ -245,7 +255,7 @@ impl Round<'_> {
         }
     }
 
-    async fn check_original(&self, job: &rpc::Job, content_before: blake3::Hash) {
+    async fn check_original(&self, job: &api::Job, content_before: blake3::Hash) {
         let fabric = self.fabric;
         let vms = self.vms_named(VM).await;
         let [vm] = &vms[..] else { panic!("exactly one VM exists: {vms:?} after {job:?}") };
@@ -278,7 +288,7 @@ impl Round<'_> {
 }
 
 /// Each job was to leave its VM running.
-fn assert_power_is_reported(vm: &VmState, job: &rpc::Job) {
+fn assert_power_is_reported(vm: &VmState, job: &api::Job) {
     let report = format!("{} {}", job.reason, job.warnings.join(" "));
     assert!(vm.enabled_state == RUNNING || report.contains("start"), "the VM is off: {job:?}");
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use outrider_api::BackupKind;
 use outrider_hypervisor::config::JobTimes;
 use outrider_hypervisor::{HostInventory, InventoryEvent};
 use outrider_lab::{CreateVm, Fault, FaultKind, HostSetup, MigrationKind, NicSetup, VmSetup};
@@ -9,7 +10,7 @@ use outrider_node::restore::standby::LocalStandbys;
 use outrider_process::doctor::Verdict;
 use outrider_process::runtime::clock::SystemClock;
 use outrider_proto::ids::{JobId, VmGuid};
-use outrider_proto::rpc::{BackupKind, StandbyPhase};
+use outrider_proto::rpc::{self, StandbyPhase};
 use outrider_proto::standby::standby_name;
 use outrider_tests::command::cli;
 use outrider_tests::restores::{copy_to, restored};
@@ -86,7 +87,7 @@ async fn only_a_disabled_cluster_service_makes_a_host_stand_alone() {
     let inventory = host.inventory().await.expect("an inventory");
     assert_eq!((inventory.vms.len(), inventory.node), (1, None));
     assert!(host.check_classes().await.iter().all(|it| it.verdict == Verdict::Good));
-    world.back_up("alpha", BackupKind::Full).await;
+    world.back_up("alpha", rpc::BackupKind::Full).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -117,7 +118,7 @@ async fn one_attempt_outlasts_any_passing_error_of_the_cluster() {
         let kind = FaultKind::ClusterFails { class: class.into(), code };
         world.lab.set_fault(Fault::new(kind).times(3)).await.expect("in force");
     }
-    world.back_up("alpha", BackupKind::Full).await;
+    world.back_up("alpha", rpc::BackupKind::Full).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -167,7 +168,8 @@ async fn a_large_and_slow_cluster_is_rarely_asked_and_still_followed() {
     assert_eq!(reports.iter().filter(|it| is_checked(it.phase(), &it.guid)).count(), 50);
     assert_eq!(queries().await, 3, "the first inventory");
 
-    let backup = world.attempt_on(host, Job::new(BackupKind::Full), "alpha", 1, work(), times());
+    let backup =
+        world.attempt_on(host, Job::new(rpc::BackupKind::Full), "alpha", 1, work(), times());
     assert!(backup.await.end().await);
     assert_eq!(queries().await, 3 + 7);
 

@@ -38,7 +38,7 @@ async fn a_failed_merge_is_not_a_clean_host_until_the_child_file_has_left_the_ch
     fabric.vm(vm, "alpha", 8 * MIB).await;
     let fault = fabric.lab.set_fault(Fault::new(FaultKind::MergeFails)).await.expect("in force");
 
-    let job = fabric.operator.backup(vm, BackupKind::Full).await;
+    let job = fabric.operator.backup(vm, outrider_api::BackupKind::Full).await;
     let job = fabric.operator.ended(&job.job_id).await;
     assert!(job.data_safe && !job.host_clean, "{job:?}");
     let child = fabric.seen(vm).await.disks[0].chain[1].display().to_string();

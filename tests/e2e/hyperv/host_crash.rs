@@ -1,8 +1,9 @@
 //! Effects of a host crash on change tracking: only a complete read restores trust in it (promise
 //! 4).
 
+use outrider_api::BackupKind;
 use outrider_lab::{CreateVm, DiskSource, GuestWrite, WaitFor};
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::{DEADLINE, eventually};
 use outrider_tests::{Fabric, Plan};
@@ -19,23 +20,26 @@ async fn doubt_after_a_crash_ends_only_when_everything_was_read() {
     for seed in [71, 72] {
         fabric.write(vm, MIB, seed).await;
         let point = fabric.operator.backed_up(vm, BackupKind::Incremental).await;
-        assert_eq!(point.kind(), BackupKind::Incremental, "{point:?}");
+        assert_eq!(point.kind, "incremental", "{point:?}");
         assert!(point.tracking_unproven, "what the first may lack, the second may: {point:?}");
     }
 
-    let at_once =
-        rpc::Policy { check_within_ms: Some(0), require_all_disks: true, ..Default::default() };
+    let at_once = PolicyChanges {
+        check_within_ms: Some(0),
+        require_all_disks: Some(true),
+        ..Default::default()
+    };
     fabric.operator.group("books", &[vm], at_once).await;
     fabric.write(vm, MIB, 73).await;
     let check = fabric.operator.backed_up(vm, BackupKind::Incremental).await;
-    assert_eq!(check.kind(), BackupKind::ConsistencyCheck, "{check:?}");
+    assert_eq!(check.kind, "consistency check", "{check:?}");
     assert!(check.reasons.iter().any(|r| r.contains("host crashed")), "{check:?}");
     assert!(!check.tracking_unproven, "everything was read: {check:?}");
     fabric.assert_restores_exactly(&check, "beta").await;
 
     fabric.write(vm, MIB, 74).await;
     let after = fabric.operator.backed_up(vm, BackupKind::Incremental).await;
-    assert_eq!((after.kind(), after.tracking_unproven), (BackupKind::Incremental, false));
+    assert_eq!((after.kind.as_str(), after.tracking_unproven), ("incremental", false));
     fabric.assert_restores_exactly(&after, "beta").await;
     fabric.assert_clean(vm).await;
 }
@@ -75,7 +79,7 @@ async fn a_host_that_crashed_and_came_back_unnoticed_leaves_tracking_unverified(
     fabric.agent("alpha").restart();
     fabric.agent("alpha").ready().await;
     let after = fabric.operator.backed_up(vm, BackupKind::Incremental).await;
-    assert_eq!(after.kind(), BackupKind::Incremental, "the coarse map is used: {after:?}");
+    assert_eq!(after.kind, "incremental", "the coarse map is used: {after:?}");
     assert!(after.tracking_unproven, "and said to be in doubt: {after:?}");
     fabric.assert_restores_exactly(&after, "alpha").await;
     fabric.lab.wait(WaitFor::NoMerge { vm: vm.to_owned() }, DEADLINE).await.expect("merged");

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use outrider_api::BackupKind;
 use outrider_disk::DiskWriter;
 use outrider_lab::{CreateVm, DiskSource};
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{cli, done};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{in_place, report};

@@ -1,6 +1,7 @@
 //! A VM is lost, and its failed role remains in the cluster.
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_tests::command::{done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::report;
@@ -16,7 +17,7 @@ async fn a_role_without_its_vm_disturbs_no_backup_and_gets_the_vm_back_on_its_ow
     fabric.lab.lose_vm("lost").await.expect("lost");
     fabric.operator.backed_up("neighbour", BackupKind::Full).await;
 
-    let on_owner = rpc::RestoreRequest {
+    let on_owner = api::RestoreRequest {
         point_id: point.point_id.clone(),
         keep_guid: true,
         to_host: "alpha".into(),

@@ -7,13 +7,13 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_api::BackupKind;
 use outrider_hyperv::contract::JOB_CHECKS;
 use outrider_hyperv::qualify::{JobChecks, Qualification};
 use outrider_hypervisor::HostInventory;
 use outrider_hypervisor::config::{HyperVConfig, JobTimes};
 use outrider_lab::{CheckpointOnMigration, Fault, FaultKind, HoldSpec, WaitFor, When};
 use outrider_proto::ids::VmGuid;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::binary::Program;
 use outrider_tests::command::{done, refused, text};
 use outrider_tests::fabric::MIB;

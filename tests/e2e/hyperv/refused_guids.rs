@@ -1,7 +1,7 @@
 //! A host does not give a restored VM its GUID.
 
+use outrider_api::BackupKind;
 use outrider_lab::{NicSetup, Quirk, VmSetup};
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan};

@@ -1,8 +1,9 @@
 //! Both sides of a Hyper-V replication in one fabric (rules F13 and F14). The two VMs have the
 //! same GUID but separate histories, even when a planned failover swaps their roles.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{Comparison, CreateVm, DiskSource, Relation, VmShape, WaitFor};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::second_cluster::SecondCluster;
 use outrider_tests::wait::DEADLINE;
@@ -42,12 +43,12 @@ async fn at(fabric: &Fabric, vm: &str, host: &str) {
 }
 
 /// Restores a point in the far cluster and compares it with its checkpoint.
-async fn restores_exactly(fabric: &Fabric, far: &SecondCluster, point: &rpc::Point) {
+async fn restores_exactly(fabric: &Fabric, far: &SecondCluster, point: &api::RecoveryPoint) {
     let name = format!("restored {}", point.point_id);
-    let request = rpc::RestoreRequest {
+    let request = api::RestoreRequest {
         point_id: point.point_id.clone(),
         to_host: HOST.to_owned(),
-        new_name: name.clone(),
+        name: name.clone(),
         ..Default::default()
     };
     let job = fabric.operator.restore(request).await.expect("the restore starts");
@@ -82,7 +83,7 @@ async fn both_sides_of_a_replication_are_protected_apart_and_a_failover_mixes_no
     let job = fabric.operator.done(&job.job_id).await;
     assert_eq!(job.host, HOST, "{job:?}");
     let copy = fabric.operator.point(REPLICA, &job.point_id).await;
-    assert_eq!(copy.consistency, i32::from(rpc::Consistency::Crash), "{copy:?}");
+    assert_eq!(copy.consistency, "crash", "{copy:?}");
     restores_exactly(&fabric, &far, &copy).await;
     assert_far_clean(&far).await;
     fabric.assert_clean(VM).await;
@@ -137,7 +138,7 @@ async fn both_sides_of_a_replication_are_protected_apart_and_a_failover_mixes_no
     let job = fabric.operator.backup(&home, BackupKind::Incremental).await;
     let job = fabric.operator.done(&job.job_id).await;
     let point = fabric.operator.point(&home, &job.point_id).await;
-    assert_ne!(point.kind, i32::from(BackupKind::Incremental), "{point:?}");
+    assert_ne!(point.kind, "incremental", "{point:?}");
     fabric.assert_restores_exactly(&point, "beta").await;
     fabric.assert_restores_exactly(&first, "beta").await;
 }

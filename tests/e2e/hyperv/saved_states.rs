@@ -4,8 +4,10 @@ use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{HoldSpec, WaitFor, When};
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, report};
 use outrider_tests::wait::DEADLINE;
@@ -51,7 +53,7 @@ fn assert_is_enlarged(state: &Path) {
 async fn a_saved_vm_and_its_checkpoint_come_back_with_memory_of_any_size() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 8 * MIB).await;
-    let policy = rpc::Policy { chunk_size: CHUNK_BYTES, ..rpc::Policy::default() };
+    let policy = PolicyChanges { chunk_size: Some(CHUNK_BYTES), ..PolicyChanges::default() };
     fabric.operator.group("daily", &[VM], policy).await;
     fabric.lab.save_vm(VM).await.expect("saved");
     fabric.lab.user_checkpoint(VM, "asleep").await.expect("made");
@@ -73,7 +75,7 @@ async fn a_saved_vm_and_its_checkpoint_come_back_with_memory_of_any_size() {
     let point = fabric.operator.point(VM, &job.point_id).await;
     fabric.assert_stored(&point, 1);
 
-    let request = rpc::RestoreRequest {
+    let request = api::RestoreRequest {
         with_checkpoints: true,
         power_on: false,
         ..copy_to(&point, "alpha", "copy")
@@ -90,6 +92,6 @@ async fn a_saved_vm_and_its_checkpoint_come_back_with_memory_of_any_size() {
     assert_is_enlarged(&restored_states[0]);
 }
 
-fn own_file_name(point: &rpc::Point) -> String {
+fn own_file_name(point: &api::RecoveryPoint) -> String {
     format!("{}.vmrs", point.checkpoint_id.to_uppercase())
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_hypervisor::config::JobTimes;
 use outrider_lab::{Fault, FaultKind};
 use outrider_proto::rpc::BackupKind;
@@ -44,7 +45,7 @@ async fn a_merge_outlasts_its_timeout_only_while_it_advances() {
 async fn backups_continue_while_old_reference_points_cannot_be_removed() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 4 * MIB).await;
-    fabric.operator.backed_up(VM, BackupKind::Full).await;
+    fabric.operator.backed_up(VM, api::BackupKind::Full).await;
     let refusal = FaultKind::JobFails {
         method: "DestroyReferencePoint".into(),
         code: 32768,
@@ -55,7 +56,7 @@ async fn backups_continue_while_old_reference_points_cannot_be_removed() {
     for seed in 2..5 {
         fabric.write(VM, MIB, seed).await;
         let job = eventually("a backup starts", async || {
-            let started = fabric.operator.try_backup(VM, BackupKind::Incremental).await;
+            let started = fabric.operator.try_backup(VM, api::BackupKind::Incremental).await;
             started.map_err(|refusal| refusal.to_string())
         });
         let job = fabric.operator.ended(&job.await.job_id).await;
@@ -72,7 +73,7 @@ async fn backups_continue_while_old_reference_points_cannot_be_removed() {
 async fn a_restore_does_not_warn_of_the_folder_that_the_host_derives() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 4 * MIB).await;
-    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    let point = fabric.operator.backed_up(VM, api::BackupKind::Full).await;
 
     assert_eq!(report(&fabric, in_place(&point)).await, "");
 }

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk, ReadDisk, open_disk};
 use outrider_lab::{DiskSource, VmState};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{OldFile, copy_to, in_place, restored};
 use outrider_tests::{Fabric, Plan};
@@ -52,7 +53,7 @@ async fn a_vm_with_vhds_is_defined_from_its_restored_vhds_and_restored_in_place(
     let before = fabric.seen(VM).await;
     let old_files = Vec::from_iter(files(&before).into_iter().map(OldFile::at));
     fabric.write(VM, MIB, 7).await;
-    let request = rpc::RestoreRequest { power_on: true, ..in_place(&point) };
+    let request = api::RestoreRequest { power_on: true, ..in_place(&point) };
     let job = restored(&fabric, request).await;
     assert!(job.state.starts_with("completed") && job.error_code.is_empty(), "{job:?}");
     let after = fabric.seen(VM).await;

@@ -5,9 +5,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use outrider_api::BackupKind;
 use outrider_process::identity::Identity;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::fabric::MIB;
 use outrider_tests::install::InstallLine;
 use outrider_tests::operator::{Outcome, run};

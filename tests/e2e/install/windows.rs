@@ -2,9 +2,9 @@
 //! nodes and the simulated cluster on this machine. `.ci/windows` builds the program and sets its
 //! path. It runs these tests.
 
+use outrider_api::BackupKind;
 use outrider_lab::DiskSource;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::BackupKind;
 use outrider_proto::time::DAY;
 use outrider_tests::binary::Program;
 use outrider_tests::fabric::{MIB, identity_dir};
@@ -30,7 +30,7 @@ async fn a_windows_agent_backs_up_and_restores_a_vm_and_hands_over_to_a_linux_on
     // The VM is backed up and restored by a Windows agent; then a Linux agent restores what the
     // Windows agent backed up.
     let full = fabric.operator.backed_up(vm, BackupKind::Full).await;
-    assert_eq!(full.kind(), BackupKind::Full);
+    assert_eq!(full.kind, "full");
     fabric.assert_restores_exactly(&full, "alpha").await;
     fabric.assert_restores_exactly(&full, "beta").await;
     fabric.assert_clean(vm).await;

@@ -7,7 +7,7 @@ mod random;
 mod restores;
 mod site;
 
-use outrider_proto::rpc::{BackupKind, Consistency};
+use outrider_api::BackupKind;
 use outrider_tests::binary::Program;
 use outrider_tests::eventually;
 use rand::RngExt;
@@ -267,7 +267,7 @@ async fn each_point_after_an_operation_equals_the_disk() {
     vm.virsh("snapshot-revert VM kept");
     vm.content = then;
     vm.virsh("managedsave VM");
-    assert_eq!(vm.back_up().await.consistency(), Consistency::Crash, "the point lacks the memory");
+    assert_eq!(vm.back_up().await.consistency, "crash", "the point lacks the memory");
     vm.virsh("start VM");
 }
 

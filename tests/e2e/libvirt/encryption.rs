@@ -1,6 +1,6 @@
 //! Disks that libvirt encrypts with LUKS come back encrypted.
 
-use outrider_proto::rpc::{BackupKind, RestoreRequest};
+use outrider_api::{BackupKind, RollbackRequest};
 use outrider_tests::command::cli;
 
 use super::daemon::{Daemon, IMAGES};
@@ -166,8 +166,8 @@ async fn the_log_of_a_rollback_does_not_have_the_data_in_the_clear() {
     guest_write(&site.hosts[0], 0, "-P 91 0 64k");
 
     let mut steps = Breakpoints::set(site.fabric.dir());
-    let request = RestoreRequest { vm: "web".into(), rollback: true, ..RestoreRequest::default() };
-    let job = site.operator().restore(request).await.expect("it starts");
+    let request = RollbackRequest { vm: "web".into(), ..RollbackRequest::default() };
+    let job = site.operator().roll_back(request).await.expect("it starts");
     let step = steps.until("committed").await;
     assert_eq!(shell(&site, "find . -name '*.redo' -size +63k | wc -l"), "1");
     assert_eq!(exposing_files(&site), "");

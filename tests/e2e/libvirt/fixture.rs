@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_proto::time::DAY;
 use outrider_qemulab::{Installation, Network};
 use outrider_tests::binary::Program;
@@ -117,7 +118,7 @@ impl LibvirtFabric {
     }
 
     /// Waits until the coordinators have the VM on this host, in this state.
-    pub(crate) async fn known(&self, name: &str, host: usize, state: &str) -> rpc::Vm {
+    pub(crate) async fn known(&self, name: &str, host: usize, state: &str) -> api::Vm {
         eventually(&format!("{name} is {state} on {}", HOSTS[host]), async || {
             let vm = self.operator().vm(name).await.map_err(|e| e.to_string())?;
             if vm.host == HOSTS[host] && vm.state == state {
@@ -130,7 +131,7 @@ impl LibvirtFabric {
     }
 
     /// Starts a full backup, and waits until it has read some data.
-    pub(crate) async fn in_mid_backup(&self, vm: &str) -> rpc::Job {
+    pub(crate) async fn in_mid_backup(&self, vm: &str) -> api::Job {
         let job = self.operator().backup(vm, BackupKind::Full).await;
         eventually("the backup reads", async || {
             let now = self.operator().job(&job.job_id).await.map_err(|e| e.to_string())?;

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
+use outrider_api::BackupKind;
 use outrider_lab::{CreateVm, DiskSource};
-use outrider_proto::rpc::BackupKind;
 use outrider_qemulab::{Format, image};
 use outrider_tests::eventually;
 use outrider_tests::fabric::MIB;

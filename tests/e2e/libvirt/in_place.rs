@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_tests::command::cli;
 use outrider_tests::restores::{in_place, report, restored};
 use serde_json::Value;
@@ -31,7 +32,7 @@ pub(super) fn define(fabric: &LibvirtFabric, name: &str, images: &[&str], os: &s
     fabric.hosts[0].virsh(&format!("define {IMAGES}/new.xml"));
 }
 
-fn plan(fabric: &LibvirtFabric, point: &rpc::Point) -> Value {
+fn plan(fabric: &LibvirtFabric, point: &api::RecoveryPoint) -> Value {
     let arguments = [
         "restore",
         "--point",
@@ -66,7 +67,7 @@ const CHECKSUMS: &str = r#"data=$(mktemp)
 
 /// Restores a domain that is off, and compares the images with the plan. Returns the
 /// files that are gone.
-async fn restore_as_planned(fabric: &LibvirtFabric, point: &rpc::Point) -> Vec<String> {
+async fn restore_as_planned(fabric: &LibvirtFabric, point: &api::RecoveryPoint) -> Vec<String> {
     let checksums =
         || -> BTreeSet<String> { shell(fabric, CHECKSUMS).lines().map(str::to_owned).collect() };
     let before = checksums();
@@ -211,7 +212,7 @@ async fn a_point_brings_its_secret_and_firmware_and_no_vm_is_stopped_for_one_tha
 
     shell(&fabric, "mkdir share");
     let notes =
-        report(&fabric.fabric, rpc::RestoreRequest { power_on: true, ..in_place(&point) }).await;
+        report(&fabric.fabric, api::RestoreRequest { power_on: true, ..in_place(&point) }).await;
     assert_eq!(host.virsh("domstate web"), "running");
     assert_eq!(host.virsh(&format!("secret-get-value {SECRET} --plain")), "open-sesame");
     for change in [SECRET, "halt.rom", "setup.iso", "disk vdb"] {
@@ -229,7 +230,7 @@ async fn a_point_brings_its_secret_and_firmware_and_no_vm_is_stopped_for_one_tha
     );
     report(
         &fabric.fabric,
-        rpc::RestoreRequest { power_on: true, to_host: "kvm1".into(), ..in_place(&point) },
+        api::RestoreRequest { power_on: true, to_host: "kvm1".into(), ..in_place(&point) },
     )
     .await;
     assert_eq!(shell(&fabric, &format!("cat {state}.replaced-*/tpm2-00.permall")), "newer");

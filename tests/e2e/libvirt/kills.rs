@@ -1,6 +1,7 @@
 //! The sweeps of [`crate::faults::kills`] on a real libvirtd.
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_tests::restores::in_place;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, eventually};
@@ -49,7 +50,7 @@ impl SweptHost for LibvirtHost {
         &self.fabric.fabric
     }
 
-    async fn prepare(&mut self, name: &str) -> rpc::Point {
+    async fn prepare(&mut self, name: &str) -> api::RecoveryPoint {
         let fabric = &self.fabric;
         let vm = SweptVm::create(name, &fabric.image(""));
         let xml = format!(
@@ -89,11 +90,11 @@ impl SweptHost for LibvirtHost {
         }
     }
 
-    async fn assert_whole_or_hidden(&self, _point: &rpc::Point) {
+    async fn assert_whole_or_hidden(&self, _point: &api::RecoveryPoint) {
         self.vm.as_ref().expect("prepared").assert_whole_or_hidden();
     }
 
-    async fn verify_rollback(&mut self, _point: &rpc::Point, victim: Victim) {
+    async fn verify_rollback(&mut self, _point: &api::RecoveryPoint, victim: Victim) {
         let vm = self.vm.take().expect("prepared");
         let daemon = &self.fabric.hosts[0];
         let name = &vm.name;
@@ -106,7 +107,7 @@ impl SweptHost for LibvirtHost {
         eventually("it is removed", async || daemon.try_virsh(&format!("undefine {name}"))).await;
     }
 
-    async fn verify(&mut self, _point: &rpc::Point, victim: Victim) {
+    async fn verify(&mut self, _point: &api::RecoveryPoint, victim: Victim) {
         let (vm, daemon) = (self.vm.take().expect("prepared"), &self.fabric.hosts[0]);
         let name = &vm.name;
         assert_eq!(daemon.virsh("list --all --name"), *name, "no other domain is left");
@@ -125,7 +126,7 @@ async fn an_image_has_all_its_data_before_its_header_drops_the_recovery_point() 
     let Some(mut host) = LibvirtHost::start().await else { return };
     let point = host.prepare("web").await;
     let mut breakpoints = breakpoints::Breakpoints::set(host.fabric().dir());
-    let request = rpc::RestoreRequest { instant: true, ..in_place(&point) };
+    let request = api::RestoreRequest { instant: true, ..in_place(&point) };
     host.fabric().operator.restore(request).await.expect("it starts");
     let detaching = async { while breakpoints.next().await.name != "after send blockpull" {} };
     tokio::time::timeout(4 * DEADLINE, detaching).await.expect("a block pull");
@@ -185,8 +186,7 @@ async fn a_pool_that_is_refreshed_during_a_rollback_finds_its_volume_again() {
     super::switches::guest_write(host, 0, "-P 7 0 64k");
 
     let mut steps = breakpoints::Breakpoints::set(fabric.fabric.dir());
-    let request = SweptJob::Rollback.request(&point);
-    let job = fabric.operator().restore(request).await.expect("it starts");
+    let job = SweptJob::Rollback.start(fabric.operator(), &point).await;
     let step = steps.until("committed").await;
     host.virsh("pool-refresh vms");
     drop((step, steps));
@@ -202,7 +202,7 @@ async fn a_guest_that_is_paused_for_its_way_back_goes_on_when_the_server_is_lost
         let point = host.prepare("web").await;
 
         let mut steps = breakpoints::Breakpoints::set(host.fabric.fabric.dir());
-        host.fabric.operator().restore(kind.request(&point)).await.expect("it starts");
+        kind.start(host.fabric.operator(), &point).await;
         let step = steps.until("after send suspend").await;
         host.fabric.fabric.coordinators[0].kill();
         drop((step, steps));

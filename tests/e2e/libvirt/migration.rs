@@ -1,6 +1,6 @@
 //! Live migrations between two libvirt hosts.
 
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_tests::eventually;
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::in_place;
@@ -47,7 +47,7 @@ async fn a_restore_in_place_follows_a_migration() {
     // Nothing can be copied from the old disk, so the first host needs minutes.
     vm.qemu_io("write -q -f -P 7 0 16M");
     fabric.outrider("host limit kvm1 --restores 128KiB");
-    let request = rpc::RestoreRequest { power_on: true, ..in_place(&point) };
+    let request = api::RestoreRequest { power_on: true, ..in_place(&point) };
     let job = fabric.operator().restore(request).await.expect("starts");
     eventually("the disk is being written", async || {
         let now = fabric.operator().job(&job.job_id).await.map_err(|error| error.to_string())?;

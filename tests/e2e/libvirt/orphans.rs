@@ -1,7 +1,7 @@
 //! What `host orphans` says about domains.
 
+use outrider_api::BackupKind;
 use outrider_lab::DiskSource;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{done, text};
 use outrider_tests::{Fabric, Plan, eventually};
 

@@ -4,7 +4,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 
-use outrider_proto::rpc::{BackupKind, Consistency};
+use outrider_api::BackupKind;
 use outrider_qemulab::{Format, Guest, image};
 use outrider_tests::eventually;
 use outrider_tests::fabric::MIB;
@@ -55,7 +55,7 @@ async fn a_domain_is_restored_as_new_elsewhere_instantly_in_place_and_for_a_test
     let [first, second] = &fabric.hosts[..] else { unreachable!("two hosts") };
     let (mut guest, verified) = install(&fabric, "--autostart").await;
     let point = fabric.operator().backed_up("web", BackupKind::Full).await;
-    assert_eq!(point.consistency(), Consistency::FileSystem, "{point:?}");
+    assert_eq!(point.consistency, "file system", "{point:?}");
     guest.write(2, MIB).await.expect("it was thawed");
     let outcome = fabric.operator().cli(&[
         "files",
@@ -122,10 +122,10 @@ async fn uefi_variables_and_tpm_state_are_those_of_the_point() {
         "--boot uefi,firmware.feature0.name=secure-boot,firmware.feature0.enabled=no --tpm default";
     let (_guest, verified) = install(&fabric, uefi).await;
     let running = fabric.operator().backed_up("web", BackupKind::Full).await;
-    assert!(running.omitted.is_empty(), "firmware is not a disk: {running:?}");
+    assert!(running.omitted_disks.is_empty(), "firmware is not a disk: {running:?}");
     host.virsh("destroy web");
     let point = fabric.operator().backed_up("web", BackupKind::Incremental).await;
-    assert_eq!(point.consistency(), Consistency::Off, "{point:?}");
+    assert_eq!(point.consistency, "off", "{point:?}");
     let state_of = |vm: &str| {
         let nvram = host.virsh(&format!("dumpxml {vm} --xpath //nvram"));
         let nvram = nvram.split(['>', '<']).nth(2).map(str::to_owned);

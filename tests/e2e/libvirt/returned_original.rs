@@ -1,6 +1,6 @@
 //! A domain is recovered on another host of its realm, and then its own host returns.
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api::BackupKind;
 use outrider_tests::eventually;
 
 use super::fixture::LibvirtFabric;

@@ -1,6 +1,6 @@
 //! Rollbacks of real domains.
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api::BackupKind;
 use outrider_tests::fabric::MIB;
 
 use super::daemon::IMAGES;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api::BackupKind;
 use outrider_qemulab::Guest;
 use outrider_tests::binary::outrider;
 use outrider_tests::command::text;

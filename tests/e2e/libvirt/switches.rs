@@ -1,6 +1,6 @@
 //! Failovers, failbacks and group tests of domains whose firmware only prints a letter.
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api::BackupKind;
 use outrider_tests::command::cli;
 use outrider_tests::eventually;
 use rand::rngs::StdRng;

@@ -3,7 +3,8 @@
 
 use std::io::Write;
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_tests::fabric::MIB;
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
@@ -83,7 +84,7 @@ impl<'a> TrackedVm<'a> {
     }
 
     /// Backs the VM up, and compares the point with what was written.
-    pub(super) async fn back_up(&self) -> rpc::Point {
+    pub(super) async fn back_up(&self) -> api::RecoveryPoint {
         let point = self.fabric.operator().backed_up(self.name, BackupKind::Incremental).await;
         assert!(
             self.disk_of(&point.point_id) == self.content,
@@ -96,10 +97,7 @@ impl<'a> TrackedVm<'a> {
     pub(super) async fn back_up_incrementally(&self, after: &str) {
         let point = self.back_up().await;
         let read = point.stats.unwrap_or_default().read_bytes;
-        assert!(
-            point.kind() == BackupKind::Incremental && read < 6 * MIB,
-            "after {after}: {point:?}"
-        );
+        assert!(point.kind == "incremental" && read < 6 * MIB, "after {after}: {point:?}");
     }
 
     pub(super) fn disk_of(&self, point: &str) -> Vec<u8> {

@@ -14,9 +14,9 @@ mod whole_machine;
 
 use std::process::Command;
 
+use outrider_api::BackupKind;
 use outrider_lab::{CreateVm, DiskSource};
 use outrider_prerequisites::have;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{cli, done, refused};
 use outrider_tests::power::machine::MACHINE_TIMEOUT;
 use outrider_tests::wait::within;

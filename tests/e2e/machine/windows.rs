@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
+use outrider_api::BackupKind;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{BackupKind, Consistency, Point};
 use outrider_tests::Plan;
 use outrider_tests::binary::Program;
 use outrider_tests::fabric::MIB;
@@ -104,15 +104,15 @@ async fn a_shadow_copy_gives_an_exact_point_or_a_clear_failure_and_is_released()
     sh(&format!("cmp image {:?}", export(&fabric, "C:")));
     let points = fabric.operator.points(NAME).await;
     assert_eq!(
-        Vec::from_iter(points.iter().map(Point::consistency)),
-        [Consistency::Application; 3]
+        Vec::from_iter(points.iter().map(|point| point.consistency.as_str())),
+        ["application"; 3]
     );
     for (fault, why) in [("veto", "SqlServerWriter"), ("silent", "no VSS writer")] {
         sh(&format!("touch {fault}"));
         let job = ended(&fabric, &backup().await).await;
         assert!(job.data_safe && job.warnings.concat().contains(why), "{job:?}");
         let point = fabric.operator.point(NAME, &job.point_id).await;
-        assert_eq!(point.consistency(), Consistency::FileSystem);
+        assert_eq!(point.consistency, "file system");
         assert!(
             calls().ends_with("abort release initialize no-writers copy set add snapshot release")
         );

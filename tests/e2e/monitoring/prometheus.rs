@@ -4,11 +4,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command};
 
+use outrider_api::BackupKind;
 use outrider_lab::{DiskSource, Fault, FaultKind, MigrationKind};
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{BackupKind, Policy};
+use outrider_proto::time::DAY_MS;
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::fabric::MIB;
 use outrider_tests::https::Client;
+use outrider_tests::operator::every;
 use outrider_tests::{Fabric, Plan, eventually, http};
 use serde_json::{Value, json};
 
@@ -125,8 +128,7 @@ async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
     }
     let disk = DiskSource::Empty { size: 4 * MIB, block_size: 1 << 20 };
     fabric.vm_with("vm-raw", "alpha", vec![disk, DiskSource::PassThrough]).await;
-    let daily = Policy { every_ms: 86_400_000, ..Policy::default() };
-    fabric.operator.group(GROUP, &vms, daily.clone()).await;
+    fabric.operator.group_with(GROUP, &vms, every(DAY_MS)).await;
     futures::future::join_all(vms.map(|vm| fabric.operator.backed_up(vm, BackupKind::Full))).await;
     prometheus
         .finds(
@@ -144,7 +146,13 @@ async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
     ] {
         fabric.lab.set_fault(Fault::new(fault).on_vm(vm)).await.expect("in force");
     }
-    fabric.operator.edit_group(GROUP, Policy { require_all_disks: true, ..daily }).await;
+    fabric
+        .operator
+        .edit_group(
+            GROUP,
+            PolicyChanges { require_all_disks: Some(true), ..PolicyChanges::default() },
+        )
+        .await;
     for vm in &vms[1..] {
         fabric.operator.backup(vm, BackupKind::Incremental).await;
     }
@@ -170,7 +178,7 @@ async fn prometheus_fills_the_dashboards_and_its_rules_see_real_failures() {
     // The number of series grows with neither VMs nor jobs.
     let series = prometheus.finds("{__name__=~'outrider_.*'}").await.to_string();
     let point = fabric.operator.points("vm-good").await.remove(0);
-    for unbounded in ["vm-good", &point.vm.expect("a VM").guid, &point.job_id] {
+    for unbounded in ["vm-good", &point.vm_key().expect("a VM").guid.to_string(), &point.job_id] {
         assert!(!series.contains(unbounded), "a label holds {unbounded}");
     }
     prometheus.finds("max(scrape_samples_scraped) < 300").await;

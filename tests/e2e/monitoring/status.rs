@@ -71,7 +71,7 @@ async fn a_second_process_with_a_storage_nodes_identity_is_refused_and_named() {
     let fabric = Fabric::start(Plan { storage: 2, ..Plan::default() }).await;
     let node = async || {
         let status = fabric.operator.status().await.map_err(|e| e.to_string())?;
-        let nodes = status.storage.into_iter().filter_map(|s| s.node);
+        let nodes = status.storage.into_iter();
         Ok::<_, String>(nodes.into_iter().find(|n| n.name == "s1").expect("it has joined"))
     };
     let before = node().await.expect("the leader answers");
@@ -95,7 +95,12 @@ async fn a_second_process_with_a_storage_nodes_identity_is_refused_and_named() {
         Err(format!("{outcome:?}"))
     })
     .await;
-    assert_eq!(node().await.as_ref(), Ok(&before), "the one that was there stays");
+    let after = node().await.expect("the leader answers");
+    assert_eq!(
+        (&after.addresses, after.incarnation, after.online),
+        (&before.addresses, before.incarnation, true),
+        "the one that was there stays"
+    );
     let log = second.logged();
     assert!(log.contains("refuse") && log.contains(&before.addresses[0]), "{log}");
 

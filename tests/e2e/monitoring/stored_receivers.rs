@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use outrider_api as api;
 use outrider_proto::role::Role;
-use outrider_proto::rpc;
 use outrider_tests::fabric::MIB;
 use outrider_tests::https::Client;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -110,7 +110,7 @@ async fn the_boot_screenshot_of_a_test_restore_is_in_the_mail_and_in_the_console
     let (mail_server, mails) = server(smtp);
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.vm("web", "alpha", 16 * MIB).await;
-    fabric.operator.backed_up("web", rpc::BackupKind::Full).await;
+    fabric.operator.backed_up("web", api::BackupKind::Full).await;
     let password = user(&fabric, "ann", "viewer").await;
     let place = console(&mut fabric, 0).await;
     let client = Client::new(place, &fabric.identity(Role::Operator, "op"));

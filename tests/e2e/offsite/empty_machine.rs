@@ -2,8 +2,8 @@
 
 use std::process::{Command, Stdio};
 
+use outrider_api::BackupKind;
 use outrider_harness::object_store::{ObjectServer, ServerKind};
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{done, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::{Outcome, run};

@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use outrider_api::BackupKind;
 use outrider_lab::Comparison;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::text;
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::{Outcome, run};

@@ -1,7 +1,7 @@
 //! Copies while a NAS hangs, or the disk of the storage node that makes them.
 
+use outrider_api as api;
 use outrider_harness::sick_disk::{SickDisk, Sickness};
-use outrider_proto::rpc;
 use outrider_tests::command::{refused, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -9,7 +9,7 @@ use outrider_tests::{Fabric, Plan, eventually};
 use super::targets::{backed_up, copying, listed, minio, next_point, target};
 
 /// Waits for the copy and for the end of any failure, then reads the whole target.
-async fn assert_arrives(fabric: &Fabric, name: &str, point: &rpc::Point) {
+async fn assert_arrives(fabric: &Fabric, name: &str, point: &api::RecoveryPoint) {
     eventually("the point is copied", async || {
         let alarms = fabric.operator.status().await.map_err(|e| e.to_string())?.alarm_list;
         let is_well = alarms.iter().all(|alarm| alarm.object != format!("target/{name}"));

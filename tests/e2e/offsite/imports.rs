@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_format::segment::SegmentKind;
 use outrider_lab::{DiskSource, GuestWrite};
-use outrider_proto::rpc::imports_client::ImportsClient;
-use outrider_proto::rpc::{self, BackupKind, CommitOutcome};
+use outrider_proto::rpc::{self, CommitOutcome};
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::corruption::{corrupt, corrupt_disk_chunks};
 use outrider_tests::fabric::MIB;
@@ -19,7 +20,7 @@ use crate::retention::lifecycle::{collected, quick};
 const VM: &str = "ledger";
 
 /// A VM whose second disk holds three quarters of its data.
-async fn backed_up(fabric: &Fabric) -> rpc::Point {
+async fn backed_up(fabric: &Fabric) -> api::RecoveryPoint {
     let disk = |size| DiskSource::Empty { size, block_size: 1 << 20 };
     fabric.vm_with(VM, "alpha", vec![disk(4 * MIB), disk(96 * MIB)]).await;
     fabric.lab.guest_write(GuestWrite::at(VM, 1, 62 * MIB, 6 * MIB, 2)).await.expect("written");
@@ -121,21 +122,29 @@ async fn another_fabric_imports_points_with_the_kit_and_continues_after_garbage_
 async fn an_import_that_asked_for_data_before_garbage_collection_cannot_commit() {
     let fabric = Fabric::start(Plan::default()).await;
     let random = || uuid::Uuid::new_v4().to_string();
-    let source =
-        Some(rpc::Point { point_id: random(), taken_unix_ms: 1, ..backed_up(&fabric).await });
-    let mut client = ImportsClient::new(fabric.operator.channel().await);
-    let begin = rpc::BeginImportRequest {
-        source: source.clone(),
+    let operator = &fabric.operator;
+    let point_id = backed_up(&fabric).await.point_id;
+    let request = rpc::ReadAccessRequest { point_id, ..Default::default() }.into();
+    let access = operator.call(api::point_calls::read_access(), &request).await.expect("granted");
+    let stored = access.access.0.point.expect("a point");
+    let source = rpc::Point { point_id: random(), taken_unix_ms: 1, ..stored };
+
+    let begin = api::BeginImportRequest {
+        source: api::Encoded(source.clone()),
         domain: random(),
         has_keys: true,
         ..Default::default()
     };
-    let rpc::ImportAccess { point_id, lease_epoch, .. } =
-        client.begin_import(begin).await.expect("begun").into_inner();
+    let begun = operator.call(api::point_calls::begin_import(), &begin).await.expect("begun");
+    let rpc::ImportAccess { point_id, lease_epoch, .. } = begun.access.0;
+    let source = Some(source);
     let commit = rpc::CommitImportRequest { source, point_id, lease_epoch, ..Default::default() };
-    let empty = client.commit_import(commit.clone()).await.expect_err("it has no records");
+    let commit = api::CommitImportRequest { commit: api::Encoded(commit) };
+
+    let empty = operator.call(api::point_calls::commit_import(), &commit).await;
+    let empty = empty.expect_err("it has no records");
     assert_eq!(empty.code(), tonic::Code::InvalidArgument, "the attempt is current: {empty}");
     collected(&fabric).await;
-    let late = client.commit_import(commit).await.expect("answered").into_inner();
-    assert_eq!(late.outcome(), CommitOutcome::Superseded);
+    let late = operator.call(api::point_calls::commit_import(), &commit).await.expect("answered");
+    assert_eq!(late.outcome.0.outcome(), CommitOutcome::Superseded);
 }

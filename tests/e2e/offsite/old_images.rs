@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_tests::command::{done, text};
 use outrider_tests::coordinator_loss::copy_folder;
 use outrider_tests::fabric::MIB;
@@ -53,7 +54,7 @@ fn active_key(fabric: &Fabric) -> serde_json::Value {
     shown["keys"].as_array().and_then(|keys| keys.last()).expect("a key")["id"].clone()
 }
 
-async fn is_listed_with_its_vm(fabric: &Fabric, point: &rpc::Point) {
+async fn is_listed_with_its_vm(fabric: &Fabric, point: &api::RecoveryPoint) {
     eventually("the copy is listed with its VM", async || {
         let listed = target(fabric, "points nas", &[]);
         let mut copies = listed["points"].as_array().expect("a list").iter();

@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_harness::object_store::{self, ObjectServer, ServerKind};
 use outrider_lab::{Fault, FaultKind};
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::corruption::corrupt_disk_chunks;
 use outrider_tests::fabric::MIB;
@@ -32,7 +33,7 @@ fn issue(fabric: &Fabric, role: Role, name: &str) -> PathBuf {
 }
 
 /// A VM in the group `nightly`, with one recovery point.
-pub(crate) async fn backed_up(fabric: &Fabric, size: u64) -> rpc::Point {
+pub(crate) async fn backed_up(fabric: &Fabric, size: u64) -> api::RecoveryPoint {
     fabric.vm(VM, "alpha", size).await;
     eventually("the VM is known", async || fabric.operator.vm(VM).await.map_err(|e| e.to_string()))
         .await;
@@ -40,7 +41,7 @@ pub(crate) async fn backed_up(fabric: &Fabric, size: u64) -> rpc::Point {
     fabric.operator.backed_up(VM, BackupKind::Full).await
 }
 
-pub(super) async fn next_point(fabric: &Fabric, seed: u64) -> rpc::Point {
+pub(super) async fn next_point(fabric: &Fabric, seed: u64) -> api::RecoveryPoint {
     fabric.write(VM, MIB, seed).await;
     fabric.operator.backed_up(VM, BackupKind::Incremental).await
 }
@@ -66,7 +67,11 @@ fn number(value: &Value) -> u64 {
 }
 
 /// Retrieves a point, and compares a VM that is restored from it with the original.
-pub(crate) async fn assert_comes_back(fabric: &Fabric, name: &str, point: &rpc::Point) -> Value {
+pub(crate) async fn assert_comes_back(
+    fabric: &Fabric,
+    name: &str,
+    point: &api::RecoveryPoint,
+) -> Value {
     let answer = target(fabric, "retrieve --wait --timeout 2m --point", &[&point.point_id, name]);
     let back = fabric
         .operator
@@ -113,14 +118,14 @@ async fn a_copy_to_a_locked_bucket_survives_its_storage_node_its_leader_and_the_
     let leader = fabric.operator.status().await.expect("a status").leader_id as usize - 1;
     fabric.coordinators[leader].kill();
     copying(&fabric, &job).await;
-    assert_eq!(fabric.operator.point(VM, &point.point_id).await.copies[0].state, "queued");
+    assert_eq!(fabric.operator.point(VM, &point.point_id).await.offsite_copies[0].state, "queued");
     fabric.storage[killed].restart();
     target(&fabric, "edit cloud --bandwidth-limit", &[""]);
     let sent = number(
         &target(&fabric, "copy cloud --wait --timeout 2m", &[])["target"]["usage"]["sent_bytes"],
     );
     assert!(estimate / 2 < sent && sent < estimate * 2, "{sent} sent, {estimate} estimated");
-    let copy = fabric.operator.point(VM, &point.point_id).await.copies.remove(0);
+    let copy = fabric.operator.point(VM, &point.point_id).await.offsite_copies.remove(0);
     assert!(copy.immutable_until_unix_ms >= point.taken_unix_ms + 48 * 3_600_000, "{copy:?}");
 
     done(&fabric, &["point", "delete", "--last", &point.point_id]);
@@ -343,7 +348,7 @@ async fn a_second_fabric_pulls_with_an_identity_that_can_do_nothing_else() {
     target(&home, "add vault reader:vault", &[]);
     target(&home, "policy add p --group nightly --to vault", &[]);
     done(&vault, &pull);
-    assert_eq!(home.operator.point(VM, &point.point_id).await.copies[0].state, "copied");
+    assert_eq!(home.operator.point(VM, &point.point_id).await.offsite_copies[0].state, "copied");
     // An empty target gets everything with its first pull.
     target(&vault, "remove home", &[]);
     let folder = vault.dir().join("replacement");
@@ -395,19 +400,35 @@ async fn weakening_or_removing_needs_a_second_operator() {
     target(&fabric, "policy edit p --keep-last 9", &[]);
     target(&fabric, "copy nas --wait --timeout 2m", &[]);
     let delete = format!("delete-points nas {}", point.point_id);
-    for command in [
-        "policy edit p --keep-last 4",
-        "policy edit p --select latest",
-        "policy remove p",
-        "confirm-stop nas",
-        &delete,
-        "remove nas",
+    let deletion = format!("delete off-site copy: {} of {VM}, taken ", point.point_id);
+    for (command, request) in [
+        ("policy edit p --keep-last 4", "keep.last: 9 -> 4"),
+        ("policy edit p --select latest", "set copy policy: p to nas"),
+        ("policy remove p", "(remove copy policy: p)"),
+        ("confirm-stop nas", "(confirm stopped off-site copies: ledger to nas)"),
+        (&delete, &deletion),
+        ("remove nas", "(remove target: nas)"),
     ] {
         let command = words(command, &[]);
         refused(&fabric, &command, "second operator");
-        refused(&fabric, &command, "second operator");
+        refused(&fabric, &command, request);
+
+        let alarm = fabric.alarm("approval-pending").await;
+        let check = fabric.operator.cli(&["status", "--check"]);
+        assert!(!check.stdout.contains("approval-pending"), "{check:?}");
+        assert!(
+            alarm.what.starts_with("op has asked") && alarm.what.contains(request),
+            "{alarm:?}"
+        );
+        assert!(alarm.next.ends_with(" UTC"), "{alarm:?}");
+        let entry = done(&fabric, &["audit", "--limit", "1"])["entries"][0].take();
+        let object = entry["object"].as_str().expect("an object");
+        assert!(alarm.what.ends_with(&format!("({object})")), "{entry}");
+
         let agreed = fabric.operator.cli_as(&second, &command);
         assert_eq!(agreed.code, Some(0), "{agreed:?}");
+        let alarms = fabric.operator.status().await.expect("a status").alarm_list;
+        assert!(alarms.iter().all(|alarm| alarm.code != "approval-pending"), "{alarms:?}");
     }
     assert_eq!(target(&fabric, "list", &[])["targets"], Value::Array(Vec::new()));
 }

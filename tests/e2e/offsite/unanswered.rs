@@ -4,8 +4,7 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use outrider_proto::rpc;
-use outrider_proto::rpc::targets_client::TargetsClient;
+use outrider_api as api;
 use outrider_tests::command::{cli, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan};
@@ -34,7 +33,7 @@ async fn an_unreadable_root_refuses_the_latest_point_unless_it_is_older() {
         node.kill();
     }
 
-    let root_of = |point: &rpc::Point| {
+    let root_of = |point: &api::RecoveryPoint| {
         let roots = folder.join("points").read_dir().expect("listed").flatten();
         roots
             .map(|root| root.path())
@@ -85,9 +84,7 @@ async fn a_later_verification_does_not_erase_that_damage_was_found() {
 
     target(&fabric, "copy nas --wait --timeout 2m", &[]);
     target(&fabric, "verify nas --wait --timeout 2m", &[]);
-    let mut client = TargetsClient::new(fabric.operator.channel().await);
-    let reply =
-        client.list_targets(rpc::ListTargetsRequest::default()).await.expect("listed").into_inner();
+    let reply = fabric.operator.call(api::target_calls::list(), &()).await.expect("listed");
     let repository = &reply.targets[0].repositories[0];
     assert!(!repository.found_damage && repository.damage_reports > 0, "{repository:?}");
 }

@@ -8,7 +8,8 @@
 
 use std::collections::BTreeSet;
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_qemulab::{Format, Installation, NewVm, Shape};
 use outrider_tests::fabric::MIB;
 use outrider_tests::qemu::QemuFabric;
@@ -28,13 +29,13 @@ macro_rules! fabric {
     };
 }
 
-fn hosts(job: &rpc::Job) -> BTreeSet<&str> {
+fn hosts(job: &api::Job) -> BTreeSet<&str> {
     job.attempts.iter().map(|a| a.host.as_str()).collect()
 }
 
 /// Asserts that an incremental backup sends little more than what the guest wrote and the file
 /// system's metadata.
-fn assert_in_proportion(point: &rpc::Point, written: u64) {
+fn assert_in_proportion(point: &api::RecoveryPoint, written: u64) {
     let stats = point.stats.expect("figures");
     println!("{written} bytes written by the guest: {stats:?}");
     assert!(stats.sent_bytes <= 2 * written + 2 * MIB, "{written} written by the guest: {stats:?}");
@@ -51,15 +52,15 @@ async fn reaches_phase(fabric: &QemuFabric, job_id: &str, phase: &str) {
 }
 
 /// Whether the file systems were frozen for the point.
-fn is_quiesced(point: &rpc::Point) -> bool {
-    matches!(point.consistency(), rpc::Consistency::FileSystem | rpc::Consistency::Application)
+fn is_quiesced(point: &api::RecoveryPoint) -> bool {
+    matches!(point.consistency.as_str(), "file system" | "application")
 }
 
 /// Asserts that the restored guest has everything that was on disk at `least`, and that its disks
 /// are intact.
 async fn assert_has_everything(
     fabric: &mut QemuFabric,
-    point: &rpc::Point,
+    point: &api::RecoveryPoint,
     host: &str,
     least: u64,
 ) {
@@ -84,7 +85,7 @@ async fn full_and_incrementals_of_real_vms_restore_exactly_and_boot() {
         let guest = &mut fabric.cluster.vm(vm).expect("it runs").guest;
         let written = guest.write(2, MIB).await.expect("it writes");
         let (second, truth) = fabric.backed_up_at_rest(vm, BackupKind::Incremental).await;
-        assert_eq!(second.kind(), BackupKind::Incremental, "no fall-back: {second:?}");
+        assert_eq!(second.kind, "incremental", "no fall-back: {second:?}");
         assert_in_proportion(&second, written);
         fabric.assert_restores_exactly(&second, &truth, "beta").await;
         fabric.assert_restores_exactly(&full, &first, "alpha").await;
@@ -130,7 +131,7 @@ async fn a_migration_in_a_backup_is_one_job_on_two_hosts() {
     let guest = &mut fabric.cluster.vm("traveller").expect("it runs").guest;
     guest.write(3, MIB).await.expect("it writes");
     let (next, truth) = fabric.backed_up_at_rest("traveller", BackupKind::Incremental).await;
-    assert_eq!(next.kind(), BackupKind::Incremental, "no fall-back: {next:?}");
+    assert_eq!(next.kind, "incremental", "no fall-back: {next:?}");
     // The guest continued to write while the first job ran.
     let total = fabric.cluster.vm("traveller").expect("it runs").guest.total_bytes();
     assert_in_proportion(&next, total - at_first);
@@ -158,7 +159,7 @@ async fn a_migration_that_fails_in_a_backup_leaves_the_job_where_the_vm_is() {
     let guest = &mut fabric.cluster.vm("stayer").expect("it runs").guest;
     guest.write(2, MIB).await.expect("it writes");
     let (next, truth) = fabric.backed_up_at_rest("stayer", BackupKind::Incremental).await;
-    assert_eq!(next.kind(), BackupKind::Incremental, "no fall-back: {next:?}");
+    assert_eq!(next.kind, "incremental", "no fall-back: {next:?}");
     fabric.assert_restores_exactly(&next, &truth, "beta").await;
 }
 
@@ -198,7 +199,7 @@ async fn a_backup_waits_for_a_long_second_migration_whose_bitmaps_follow_the_vm(
     fabric.known("slow", "alpha").await;
 
     let (next, truth) = fabric.backed_up_at_rest("slow", BackupKind::Incremental).await;
-    assert_eq!(next.kind(), BackupKind::Incremental, "no fall-back: {next:?}");
+    assert_eq!(next.kind, "incremental", "no fall-back: {next:?}");
     assert_in_proportion(&next, written);
     fabric.assert_restores_exactly(&next, &truth, "beta").await;
 }
@@ -241,7 +242,7 @@ async fn a_host_that_dies_in_a_backup_costs_no_point_and_no_byte() {
     let guest = &mut fabric.cluster.vm("survivor").expect("it runs").guest;
     guest.write(4, MIB).await.expect("it writes");
     let (next, truth) = fabric.backed_up_at_rest("survivor", BackupKind::Incremental).await;
-    assert_eq!(next.kind(), BackupKind::Incremental, "tracking works again: {next:?}");
+    assert_eq!(next.kind, "incremental", "tracking works again: {next:?}");
     fabric.assert_restores_exactly(&next, &truth, "alpha").await;
 }
 
@@ -329,7 +330,7 @@ async fn a_lost_bitmap_is_noticed_and_the_next_point_is_exact_and_reports_why() 
     vm.guest.write(2, MIB).await.expect("it writes");
     let (point, truth) = fabric.backed_up_at_rest("amnesiac", BackupKind::Incremental).await;
     assert!(!point.reasons.is_empty(), "it says why: {point:?}");
-    println!("{:?} {:?}", point.kind(), point.reasons);
+    println!("{:?} {:?}", point.kind, point.reasons);
     fabric.assert_restores_exactly(&point, &truth, "beta").await;
     fabric.assert_clean("amnesiac").await;
 }

@@ -2,7 +2,7 @@
 //! evidence is never reported as booted.
 #![cfg(target_os = "linux")]
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api::BackupKind;
 use outrider_qemulab::{Format, Installation, NewVm, Shape};
 use outrider_tests::fabric::MIB;
 use outrider_tests::qemu::QemuFabric;

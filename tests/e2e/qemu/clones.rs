@@ -1,7 +1,8 @@
 //! A clone of a QEMU VM never takes over the history of the original (rule F18), with real QEMU
 //! processes.
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_qemulab::Installation;
 use outrider_tests::Plan;
 use outrider_tests::idle_vm::IdleVm;
@@ -49,7 +50,7 @@ async fn running(fabric: &QemuFabric, expected: &[(&str, &str, bool)]) {
 }
 
 /// Backs a VM up, and checks that the point holds the disk of the VM with this name.
-async fn back_up(fabric: &QemuFabric, name: &str) -> rpc::Point {
+async fn back_up(fabric: &QemuFabric, name: &str) -> api::RecoveryPoint {
     let point = fabric.operator.backed_up(name, BackupKind::Incremental).await;
     let to = fabric.dir().join(&point.point_id).display().to_string();
     let args = ["export", "--json", "--point", &point.point_id, "--to", &to, "--format", "raw"];

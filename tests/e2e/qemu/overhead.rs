@@ -11,7 +11,8 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_qemulab::Installation;
 use outrider_qemulab::Shape;
 use outrider_qemulab::guest::{Guest, Latency};
@@ -59,7 +60,7 @@ async fn idle(guest: &mut Guest) -> Latency {
     }
 }
 
-async fn read(fabric: &QemuFabric, job: &rpc::Job, least: u64) {
+async fn read(fabric: &QemuFabric, job: &api::Job, least: u64) {
     eventually("the backup has read enough", async || {
         let now = fabric.operator.job(&job.job_id).await.map_err(|e| e.to_string())?;
         let bytes = now.stats.unwrap_or_default().read_bytes;

@@ -1,7 +1,7 @@
 //! A rollback of a real guest on plain QEMU.
 #![cfg(target_os = "linux")]
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api::BackupKind;
 use outrider_qemulab::{Format, Installation, Shape, image};
 use outrider_tests::Plan;
 use outrider_tests::fabric::MIB;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api::BackupKind;
 use outrider_qemulab::Shape;
 use outrider_qemulab::migrate::AbandonedTarget;
 use outrider_tests::eventually;
@@ -89,7 +89,7 @@ async fn a_host_that_is_cut_off_in_a_backup_and_joined_again_finishes_it() {
     assert_has_everything(&mut fabric, &job.point_id, "islander", "beta", before).await;
     fabric.assert_clean("islander").await;
     let (next, truth) = fabric.backed_up_at_rest("islander", BackupKind::Incremental).await;
-    assert_eq!(next.kind(), BackupKind::Incremental, "no fall-back: {next:?}");
+    assert_eq!(next.kind, "incremental", "no fall-back: {next:?}");
     fabric.assert_restores_exactly(&next, &truth, "beta").await;
 }
 
@@ -123,7 +123,7 @@ async fn assert_all_is_well(fabric: &mut QemuFabric, vm: &str, job: &str, before
     let guest = &mut fabric.cluster.vm(vm).expect("it runs").guest;
     guest.write(3, MIB).await.expect("it writes");
     let (next, truth) = fabric.backed_up_at_rest(vm, BackupKind::Incremental).await;
-    println!("the next one: {:?} {:?}", next.kind(), next.reasons);
+    println!("the next one: {:?} {:?}", next.kind, next.reasons);
     fabric.assert_restores_exactly(&next, &truth, "beta").await;
 
     fabric.cluster.migrate(vm, "beta").await.expect("it moves");
@@ -131,7 +131,7 @@ async fn assert_all_is_well(fabric: &mut QemuFabric, vm: &str, job: &str, before
     let guest = &mut fabric.cluster.vm(vm).expect("it runs").guest;
     guest.write(4, MIB).await.expect("it writes");
     let (next, truth) = fabric.backed_up_at_rest(vm, BackupKind::Incremental).await;
-    assert_eq!(next.kind(), BackupKind::Incremental, "no fall-back: {next:?}");
+    assert_eq!(next.kind, "incremental", "no fall-back: {next:?}");
     fabric.assert_restores_exactly(&next, &truth, "alpha").await;
     fabric.assert_clean(vm).await;
 }

@@ -1,6 +1,8 @@
 //! Many VMs are restored at once: planned, in their order, and not twice.
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
+use outrider_settings::policy::TestRestoreMode;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::{Value, json};
@@ -12,7 +14,7 @@ fn states(plan: &Value) -> Vec<(String, String)> {
     restores.iter().map(|r| (text(&r["vm_name"]), text(&r["state"]))).collect()
 }
 
-async fn restores(fabric: &Fabric) -> Vec<rpc::Job> {
+async fn restores(fabric: &Fabric) -> Vec<api::Job> {
     // Without a name, because the restored VMs have the names of the lost ones.
     let mut jobs = fabric.operator.jobs("").await;
     jobs.retain(|job| job.kind == "restore");
@@ -77,7 +79,11 @@ async fn lost_vms_come_back_in_their_order_and_a_repeated_command_restores_nothi
     let tested = fabric.operator.cli(&test);
     assert_eq!(tested.code, Some(0), "{tested:?}");
     let proof = fabric.operator.vm("web").await.expect("known").proof.expect("a proof");
-    assert_eq!((proof.result.as_str(), proof.disks_only), ("proven", true), "{proof:?}");
+    assert_eq!(
+        (proof.result.as_str(), proof.checked),
+        ("proven", TestRestoreMode::Disks),
+        "{proof:?}"
+    );
     assert_eq!(fabric.lab.state().await.expect("the lab").vms.len(), 3, "the test VM is removed");
 }
 

@@ -4,9 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use crate::judges;
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_disk::{DiskChain, RawDisk, compare};
 use outrider_lab::{DiskSource, HostSetup, NicSetup, VmSetup};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, group, in_place, planned, report, restored};
 use outrider_tests::{Fabric, Plan};
@@ -40,7 +41,7 @@ async fn a_vm_comes_back_with_its_checkpoints_elsewhere_and_in_its_own_place() {
 
     // On another host with a new GUID, checkpoints also get new GUIDs.
     let request =
-        rpc::RestoreRequest { with_checkpoints: true, ..copy_to(&point, "beta", "with tree") };
+        api::RestoreRequest { with_checkpoints: true, ..copy_to(&point, "beta", "with tree") };
     let reported = report(&fabric, request).await;
     assert!(!reported.contains("was not restored"), "nothing is taken out: {reported}");
     let copy = fabric.seen("with tree").await;
@@ -51,7 +52,7 @@ async fn a_vm_comes_back_with_its_checkpoints_elsewhere_and_in_its_own_place() {
     // In place, later checkpoints are gone, and the VM has those of the recovery point.
     fabric.lab.user_checkpoint(VM, "later").await.expect("made");
     let request =
-        rpc::RestoreRequest { with_checkpoints: true, power_on: true, ..in_place(&point) };
+        api::RestoreRequest { with_checkpoints: true, power_on: true, ..in_place(&point) };
     let reported = report(&fabric, request).await;
     assert!(reported.contains("\"later\""), "the lost checkpoint is reported: {reported}");
     let after = fabric.seen(VM).await;
@@ -74,12 +75,12 @@ async fn a_vm_comes_back_with_its_checkpoints_elsewhere_and_in_its_own_place() {
     assert_eq!((flat.checkpoints.len(), flat.disks[0].chain.len()), (0, 1), "{flat:?}");
 
     // The state at one checkpoint alone: restored, and exported from the command line.
-    let then = rpc::RestoreRequest { checkpoint: "left".into(), ..copy_to(&point, "beta", "then") };
+    let then = api::RestoreRequest { checkpoint: "left".into(), ..copy_to(&point, "beta", "then") };
     report(&fabric, then).await;
     let then = fabric.seen("then").await;
     assert_eq!((then.checkpoints.len(), then.enabled_state), (0, 2), "{then:?}");
     let unknown =
-        rpc::RestoreRequest { checkpoint: "never".into(), ..copy_to(&point, "beta", "never") };
+        api::RestoreRequest { checkpoint: "never".into(), ..copy_to(&point, "beta", "never") };
     let job = restored(&fabric, unknown).await;
     assert!(job.reason.contains("\"first\", \"left\""), "it says what there is: {job:?}");
     for (how, files) in [(["--checkpoint", "left"].as_slice(), 1), (&["--with-checkpoints"], 3)] {
@@ -168,7 +169,7 @@ async fn what_only_checkpoints_have_comes_back_with_them_and_is_adjusted_as_the_
     std::fs::remove_file(&image).expect("removed");
 
     let request =
-        rpc::RestoreRequest { with_checkpoints: true, ..copy_to(&point, "beta", "with tree") };
+        api::RestoreRequest { with_checkpoints: true, ..copy_to(&point, "beta", "with tree") };
     let reported = report(&fabric, request).await;
     let copy = fabric.seen("with tree").await;
     fabric.assert_disks_are(&copy, &point).await;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_api::BackupKind;
 use outrider_lab::DiskSource;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{cli, done, text};
 use outrider_tests::{Fabric, Plan};
 use serde_json::{Value, json};

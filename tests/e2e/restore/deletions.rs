@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
+use outrider_api::BackupKind;
 use outrider_lab::DiskSource;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{cli, done};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{OldFile, files_of_restores, in_place, report};

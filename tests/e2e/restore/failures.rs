@@ -3,10 +3,12 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{
     Comparison, DiskSource, Fault, FaultKind, HoldSpec, HostSetup, Quirk, VmSetup, WaitFor, When,
 };
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, files_of_restores, in_place, restored};
@@ -200,13 +202,13 @@ async fn disks_of_the_definition_that_the_point_does_not_hold_are_left_out_and_r
     ];
     fabric.vm_with(VM, "alpha", disks).await;
     // The policy permits leaving out disks that cannot be captured.
-    fabric.operator.group("others", &[VM], rpc::Policy::default()).await;
+    fabric.operator.group("others", &[VM], PolicyChanges::default()).await;
     fabric.write(VM, 2 * MIB, 95).await;
     fabric.lab.user_checkpoint(VM, "first").await.expect("made");
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
     for with_checkpoints in [false, true] {
         let name = format!("copy {with_checkpoints}");
-        let request = rpc::RestoreRequest { with_checkpoints, ..copy_to(&point, "beta", &name) };
+        let request = api::RestoreRequest { with_checkpoints, ..copy_to(&point, "beta", &name) };
         let job = restored(&fabric, request).await;
         assert!(job.state.starts_with("completed") && job.host_clean, "{job:?}");
         let reported = job.warnings.join("\n");
@@ -236,7 +238,7 @@ fn disk_is(file: &Path) -> bool {
     file.extension().is_some_and(|extension| extension == "vhdx")
 }
 
-async fn cancelled(fabric: &Fabric, job: &rpc::Job) -> rpc::Job {
+async fn cancelled(fabric: &Fabric, job: &api::Job) -> api::Job {
     let done = fabric.operator.cli(&["job", "cancel", &job.job_id]);
     assert_eq!(done.code, Some(0), "{done:?}");
     fabric.operator.ended(&job.job_id).await
@@ -364,7 +366,7 @@ async fn pools_and_gpus_are_adapted_and_bulk_plans_and_saved_vms_are_tried() {
     let setup = VmSetup { gpu: true, pool: Some("Gold".into()), ..VmSetup::default() };
     fabric.lab.set_up_vm(VM, setup).await.expect("set up");
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
-    fabric.operator.group("shop", &[VM], rpc::Policy::default()).await;
+    fabric.operator.group("shop", &[VM], PolicyChanges::default()).await;
     for method in ["ModifyResourceSettings", "RemoveResourceSettings", "RequestStateChange"] {
         let sporadic = FaultKind::MethodReturns { method: method.into(), code: 32768 };
         fabric.lab.set_fault(Fault::new(sporadic).times(2)).await.expect("in force");

@@ -5,8 +5,9 @@ use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 
+use outrider_api::BackupKind;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::command::text;
 use outrider_tests::https::Client;
 use outrider_tests::operator::{Outcome, run};
@@ -90,8 +91,11 @@ async fn files_come_back_byte_for_byte_from_ntfs_and_ext4() {
     // Volume 1: NTFS with a page file and data.bin. Volume 2: ext4 with /etc/fstab, /other and a
     // swap file. Volume 3: swap.
     make(&fabric, "web", guest_disk(dir.path(), false)).await;
-    let policy =
-        rpc::Policy { skip_page_files: true, require_all_disks: true, ..Default::default() };
+    let policy = PolicyChanges {
+        skip_page_files: Some(true),
+        require_all_disks: Some(true),
+        ..Default::default()
+    };
     fabric.operator.group("g", &["web"], policy).await;
     let point = fabric.operator.backed_up("web", BackupKind::Full).await.point_id;
     let address = console(&mut fabric, 0).await;

@@ -2,12 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{HoldSpec, VmShape, WaitFor, When};
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::operator::Outcome;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan};
-use rpc::restores_client::RestoresClient;
 
 use crate::backup::page_files::{guest_disk, have_tools, make, noise};
 
@@ -16,7 +17,7 @@ const FSTAB: &[u8] = b"/swap.img none swap sw 0 0\n";
 async fn backed_up(plan: Plan) -> Fabric {
     let (dir, fabric) = (tempfile::tempdir().expect("a folder"), Fabric::start(plan).await);
     make(&fabric, "web", guest_disk(dir.path(), false)).await;
-    let policy = rpc::Policy { skip_page_files: true, ..Default::default() };
+    let policy = PolicyChanges { skip_page_files: Some(true), ..Default::default() };
     fabric.operator.group("g", &["web"], policy).await;
     fabric.operator.backed_up("web", BackupKind::Full).await;
     fabric
@@ -114,14 +115,14 @@ async fn a_killed_agent_leaves_no_file_on_its_host_whether_the_job_continues_or_
             when: When::Before,
         };
         let hold = fabric.lab.hold(spec).await.expect("a hold");
-        let request = rpc::RestoreFilesRequest {
+        let request = api::FileRestoreRequest {
             vm: "web".into(),
-            files: Some(rpc::WantedFiles { paths: vec!["/etc".into()], ..Default::default() }),
+            paths: vec!["/etc".into()],
             folder: "/root".into(),
             ..Default::default()
         };
-        let mut client = RestoresClient::new(fabric.operator.channel().await);
-        let job = client.restore_files(request).await.expect("started").into_inner().job_id;
+        let started = fabric.operator.call(api::file_calls::restore_into_vm(), &request).await;
+        let job = started.expect("started").job.job_id;
         fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("it copies");
         fabric.agent("alpha").kill();
         let staging = fabric.dir().join(format!("node-alpha/files-{job}"));

@@ -1,7 +1,8 @@
 //! A VM with a virtual TPM on a host that lacks its guardian certificates.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{HostSetup, VmSetup};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, files_of_restores, report, restored};
@@ -23,7 +24,7 @@ async fn until_alarm(fabric: &Fabric, is_active: bool) {
     .await;
 }
 
-async fn back_up(fabric: &Fabric) -> (rpc::Point, String) {
+async fn back_up(fabric: &Fabric) -> (api::RecoveryPoint, String) {
     let job = fabric.operator.backup(VM, BackupKind::Incremental).await;
     let job = fabric.operator.done(&job.job_id).await;
     (fabric.operator.point(VM, &job.point_id).await, job.warnings.join("\n"))
@@ -61,7 +62,7 @@ async fn guardian_keys_are_kept_or_raise_an_alarm_and_a_restore_checks_them_firs
     let before = files_of_restores(&fabric);
     let job = restored(
         &fabric,
-        rpc::RestoreRequest { replace, ..copy_to(&without_keys, "beta", "spare") },
+        api::RestoreRequest { replace, ..copy_to(&without_keys, "beta", "spare") },
     )
     .await;
     assert!(job.state == "failed" && job.reason.contains("beta cannot open"), "{job:?}");

@@ -1,9 +1,10 @@
 //! VMs that run from their recovery point on Hyper-V. Their guests write over real iSCSI sessions.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_disk::ReadDisk;
 use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
 use outrider_lab::{DiskSource, Fault, FaultKind, GuestWrite, HoldSpec, VmState, WaitFor, When};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, files_of_restores, in_place};
@@ -14,7 +15,7 @@ use crate::docs::reader::Reader;
 
 const VM: &str = "ledger";
 
-async fn protected(plan: Plan) -> (Fabric, rpc::Point) {
+async fn protected(plan: Plan) -> (Fabric, api::RecoveryPoint) {
     let fabric = Fabric::start(plan).await;
     let disks =
         [12 * MIB, 5 * MIB + 1536].map(|size| DiskSource::Empty { size, block_size: 1 << 20 });
@@ -82,7 +83,7 @@ async fn assert_nothing_is_lent(fabric: &Fabric) {
 pub(crate) async fn a_copy_runs_at_once(plan: Plan, crashes: bool) {
     let (mut fabric, point) = protected(plan).await;
     let started = hold(&fabric, "RequestStateChange").await;
-    let request = rpc::RestoreRequest {
+    let request = api::RestoreRequest {
         instant: true,
         highly_available: true,
         ..copy_to(&point, "alpha", "now")
@@ -139,7 +140,7 @@ async fn the_disks_of_an_instantly_recovered_vm_that_an_administrator_removes_ar
  {
     let (fabric, point) = protected(Plan::default()).await;
     let started = hold(&fabric, "RequestStateChange").await;
-    let request = rpc::RestoreRequest { instant: true, ..copy_to(&point, "alpha", "now") };
+    let request = api::RestoreRequest { instant: true, ..copy_to(&point, "alpha", "now") };
     let job = fabric.operator.restore(request).await.expect("starts").job_id;
     held(&fabric, started).await;
     both_write(&fabric, 11).await;
@@ -183,7 +184,7 @@ async fn the_commands_of_the_guide_start_a_vm_and_discard_or_keep_it() {
 async fn discarding_an_instantly_recovered_vm_brings_back_the_one_it_replaced() {
     let (fabric, point) = protected(Plan::default()).await;
     let before = fabric.lab.vm(VM).await.expect("it exists");
-    let request = rpc::RestoreRequest { instant: true, ..in_place(&point) };
+    let request = api::RestoreRequest { instant: true, ..in_place(&point) };
     let job = fabric.operator.restore(request).await.expect("starts").job_id;
     asks_for_a_shutdown(&fabric, &job).await;
     fabric.lab.guest_write(GuestWrite::scattered(VM, MIB, 5)).await.expect("written");
@@ -200,7 +201,7 @@ async fn an_instantly_recovered_vm_survives_a_crash_of_its_host_and_is_backed_up
  {
     let (mut fabric, point) = protected(Plan::default()).await;
     let started = hold(&fabric, "RequestStateChange").await;
-    let request = rpc::RestoreRequest { instant: true, ..copy_to(&point, "alpha", "now") };
+    let request = api::RestoreRequest { instant: true, ..copy_to(&point, "alpha", "now") };
     let job = fabric.operator.restore(request).await.expect("starts").job_id;
     held(&fabric, started).await;
     both_write(&fabric, 11).await;
@@ -238,7 +239,7 @@ async fn a_renamed_vm_is_discarded_and_the_old_one_starts_with_its_disks_on_two_
     fabric.vm_with(VM, "alpha", vec![system_disk, DiskSource::InPlace(data_disk.clone())]).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
 
-    let request = rpc::RestoreRequest { instant: true, ..in_place(&point) };
+    let request = api::RestoreRequest { instant: true, ..in_place(&point) };
     let job = fabric.operator.restore(request).await.expect("starts").job_id;
     asks_for_a_shutdown(&fabric, &job).await;
     fabric.lab.rename_vm(VM, "trial").await.expect("renamed");
@@ -252,7 +253,7 @@ async fn a_renamed_vm_is_discarded_and_the_old_one_starts_with_its_disks_on_two_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_discard_fails_while_the_old_vm_does_not_start_and_its_host_keeps_trying() {
     let (fabric, point) = protected(Plan::default()).await;
-    let request = rpc::RestoreRequest { instant: true, ..in_place(&point) };
+    let request = api::RestoreRequest { instant: true, ..in_place(&point) };
     let job = fabric.operator.restore(request).await.expect("starts").job_id;
     asks_for_a_shutdown(&fabric, &job).await;
     let refusal = FaultKind::MethodReturns { method: "BringOnline".into(), code: 5 };
@@ -271,7 +272,7 @@ async fn after_a_swap_of_names_only_the_vm_that_has_the_name_now_is_discarded() 
     let (fabric, point) = protected(Plan::default()).await;
     let mut jobs = Vec::new();
     for name in ["one", "two"] {
-        let request = rpc::RestoreRequest { instant: true, ..copy_to(&point, "alpha", name) };
+        let request = api::RestoreRequest { instant: true, ..copy_to(&point, "alpha", name) };
         let job = fabric.operator.restore(request).await.expect("starts").job_id;
         asks_for_a_shutdown(&fabric, &job).await;
         jobs.push(job);

@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_disk::DiskWriter;
 use outrider_hypervisor::history::ImageFile;
 use outrider_lab::{CreateVm, DiskSource, Fault, FaultKind, MigrationKind};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, files_of_restores, in_place, restored};
@@ -30,7 +31,7 @@ fn refused_registration() -> Fault {
 }
 
 /// Runs a restore that fails when its one disk is complete. Returns its job and that disk.
-async fn fail_late(fabric: &Fabric, request: rpc::RestoreRequest) -> (String, PathBuf) {
+async fn fail_late(fabric: &Fabric, request: api::RestoreRequest) -> (String, PathBuf) {
     fabric.lab.set_fault(refused_registration().times(1)).await.expect("in force");
     let job = restored(fabric, request.clone()).await;
     let advice = format!("outrider host discard-disks {}", job.job_id);
@@ -49,8 +50,7 @@ async fn a_retry_uses_the_disks_that_a_failed_restore_has_finished() {
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
 
     let folder = fabric.dir().join("Volume2").join("named").display().to_string();
-    let into_folder =
-        rpc::RestoreRequest { target_folder: folder, ..copy_to(&point, "beta", "copy") };
+    let into_folder = api::RestoreRequest { folder, ..copy_to(&point, "beta", "copy") };
     for (name, request) in [("copy", into_folder), (VM, in_place(&point))] {
         let (_, disk) = fail_late(&fabric, request.clone()).await;
         let kept = ImageFile::read(&disk);
@@ -128,7 +128,7 @@ async fn a_retry_uses_kept_disks_after_the_vm_has_migrated_and_was_renamed() {
         fabric.operator.placed_on(name, host).await;
 
         let job =
-            restored(&fabric, rpc::RestoreRequest { power_on: true, ..in_place(&point) }).await;
+            restored(&fabric, api::RestoreRequest { power_on: true, ..in_place(&point) }).await;
         assert!(job.state.starts_with("completed"), "{job:?}");
         let vm = fabric.seen(name).await;
         assert!(ImageFile::read(&vm.disks[0].chain[0]).is_proven(&kept), "written anew: {job:?}");

@@ -1,7 +1,8 @@
 //! The files that a restore has to leave are listed, and are deleted only on request.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{HoldSpec, MigrationKind, WaitFor, When};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{cli, done};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{OldFile, cancel_on, files_of_restores, in_place, report};
@@ -42,7 +43,7 @@ async fn the_disks_of_a_replaced_vm_are_listed_until_an_operator_discards_them()
 
     // The next restore knows the disk of the cancelled one, and so leaves no third set of disks.
     let second_disk = OldFile::at(old_disk.path());
-    report(&fabric, rpc::RestoreRequest { power_on: true, ..in_place(&point) }).await;
+    report(&fabric, api::RestoreRequest { power_on: true, ..in_place(&point) }).await;
     assert!(second_disk.is_deleted() && !old_disk.is_deleted());
 
     done(&fabric, &["host", "discard-disks", &job]);

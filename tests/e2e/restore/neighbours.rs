@@ -1,10 +1,11 @@
 //! What a restore does about the other VMs, roles and volumes of its cluster.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
 use outrider_lab::{
     CreateVm, DiskSource, Fault, FaultKind, HoldSpec, NicSetup, VmSetup, WaitFor, When,
 };
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{OldFile, copy_to, in_place, report};
@@ -17,7 +18,7 @@ const VM: &str = "ledger";
 const STATIC_MAC: Option<&str> = Some("00155D010209");
 
 /// A connected VM with a disk on each of two volumes, and its recovery point.
-async fn protected(static_mac: Option<&str>) -> (Fabric, rpc::Point) {
+async fn protected(static_mac: Option<&str>) -> (Fabric, api::RecoveryPoint) {
     let fabric = Fabric::start(Plan::default()).await;
     let data_disk = fabric.dir().join("Volume2").join("data.vhdx");
     let created = VhdxWriter::create(&data_disk, &CreateOptions::dynamic(4 * MIB));
@@ -35,7 +36,7 @@ async fn protected(static_mac: Option<&str>) -> (Fabric, rpc::Point) {
 }
 
 /// A connected VM without a cluster role, and its recovery point.
-async fn unclustered() -> (Fabric, rpc::Point) {
+async fn unclustered() -> (Fabric, api::RecoveryPoint) {
     let fabric = Fabric::start(Plan::default()).await;
     let disks = vec![DiskSource::Empty { size: 4 * MIB, block_size: 1 << 20 }];
     let vm = CreateVm { clustered: false, ..CreateVm::new(VM, "alpha", "Volume1", disks) };
@@ -104,7 +105,7 @@ async fn a_repeated_command_spares_the_vm_of_a_job_that_could_not_start_it() {
 async fn an_instant_copy_is_announced_as_a_twin_and_not_restarted_beside_its_original() {
     let (fabric, point) = protected(None).await;
     fabric.lab.stop_vm(VM).await.expect("stopped");
-    let request = rpc::RestoreRequest { instant: true, ..copy_to(&point, "alpha", "now") };
+    let request = api::RestoreRequest { instant: true, ..copy_to(&point, "alpha", "now") };
     let job = fabric.operator.restore(request).await.expect("starts").job_id;
     asks_for_a_shutdown(&fabric, &job).await;
     plan_says(&fabric, &["--overwrite", "--power-on"], "\"now\" was restored from the same").await;
@@ -120,7 +121,7 @@ async fn an_instant_copy_is_announced_as_a_twin_and_not_restarted_beside_its_ori
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_does_not_take_the_static_address_of_an_original_with_a_new_guid() {
     let (fabric, point) = protected(STATIC_MAC).await;
-    report(&fabric, rpc::RestoreRequest { new_guid: true, ..in_place(&point) }).await;
+    report(&fabric, api::RestoreRequest { new_guid: true, ..in_place(&point) }).await;
     assert!(fabric.seen(VM).await.nics[0].1.is_some());
 
     let notes = report(&fabric, copy_to(&point, "alpha", "copy")).await;
@@ -215,7 +216,7 @@ async fn only_the_vm_itself_always_starts_with_its_host() {
     assert!(notes.contains("-AutomaticStartAction"), "{notes}");
     assert_eq!(fabric.seen("copy").await.start_action, START_IF_IT_RAN);
 
-    report(&fabric, rpc::RestoreRequest { keep_guid: true, ..copy_to(&point, "dr1", "duplicate") })
+    report(&fabric, api::RestoreRequest { keep_guid: true, ..copy_to(&point, "dr1", "duplicate") })
         .await;
     let duplicate = other_cluster.lab.vm("duplicate").await.expect("it exists");
     assert_eq!(duplicate.start_action, START_IF_IT_RAN);
@@ -233,7 +234,7 @@ async fn a_recovered_vm_stays_off_if_the_host_of_its_original_returns_meanwhile(
     let method = "RealizePlannedSystem".into();
     let spec = HoldSpec { method, vm: None, host: Some("beta".into()), when: When::Before };
     let hold = fabric.lab.hold(spec).await.expect("a hold");
-    let request = rpc::RestoreRequest { force: true, ..copy_to(&point, "beta", "") };
+    let request = api::RestoreRequest { force: true, ..copy_to(&point, "beta", "") };
     let job = fabric.operator.restore(request).await.expect("starts");
     fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("the disks are written");
 
@@ -255,7 +256,7 @@ async fn a_lost_vm_keeps_its_points_and_needs_no_remedy_during_its_instant_recov
     plan_says(&fabric, &[], "recover the lost VM").await;
 
     let request =
-        rpc::RestoreRequest { instant: true, new_guid: true, ..copy_to(&point, "alpha", "") };
+        api::RestoreRequest { instant: true, new_guid: true, ..copy_to(&point, "alpha", "") };
     let job = fabric.operator.restore(request).await.expect("starts").job_id;
     asks_for_a_shutdown(&fabric, &job).await;
 

@@ -1,8 +1,9 @@
 //! What the planner promises for restores in place: backups give way, groups are kept, and a command
 //! that has failed replaces nothing twice.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{GateSpec, HoldSpec, NicSetup, VmSetup, VmShape, WaitFor, When};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{cli, done, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::Outcome;
@@ -11,7 +12,7 @@ use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 
 /// One host that runs one job at a time, with the VMs `app` and `sql` in the group `nightly`.
-async fn nightly() -> (Fabric, Vec<rpc::Point>) {
+async fn nightly() -> (Fabric, Vec<api::RecoveryPoint>) {
     let fabric = Fabric::start(Plan { hosts: vec!["alpha".into()], ..Plan::default() }).await;
     done(&fabric, &["group", "create", "nightly", "--match", "*", "--every", "0s"]);
     done(&fabric, &["host", "limit", "alpha", "--jobs", "1"]);

@@ -1,7 +1,7 @@
 //! Background work gives way to a restore.
 
+use outrider_api::BackupKind;
 use outrider_lab::{GuestWrite, HoldSpec, WaitFor, When};
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;

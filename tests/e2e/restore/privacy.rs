@@ -5,8 +5,8 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use outrider_api::BackupKind;
 use outrider_lab::VmShape;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::cli;
 use outrider_tests::operator::Outcome;
 use outrider_tests::{Fabric, Plan};

@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{
     Fault, FaultKind, GroupSetup, HoldSpec, MigrationKind, Quirk, VmSetup, VmState, WaitFor, When,
 };
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{
     OldFile, copy_to, files_of_restores, group, in_place, report, restored,
@@ -19,8 +20,8 @@ fn disk_files(vm: &VmState) -> Vec<PathBuf> {
     vm.disks.iter().flat_map(|disk| disk.chain.clone()).collect()
 }
 
-fn started_in_place(point: &rpc::Point) -> rpc::RestoreRequest {
-    rpc::RestoreRequest { power_on: true, ..in_place(point) }
+fn started_in_place(point: &api::RecoveryPoint) -> api::RestoreRequest {
+    api::RestoreRequest { power_on: true, ..in_place(point) }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -37,7 +38,7 @@ async fn a_vm_with_checkpoints_is_replaced_whether_or_not_its_removal_merges_the
             Vec::from_iter(disk_files(&fabric.seen(VM).await).into_iter().map(OldFile::at));
         let fault = fabric.lab.set_fault(fault).await.expect("in force");
 
-        let request = rpc::RestoreRequest { discard, ..started_in_place(&point) };
+        let request = api::RestoreRequest { discard, ..started_in_place(&point) };
         let reported = report(&fabric, request).await;
         fabric.assert_disks_are(&fabric.seen(VM).await, &point).await;
         assert!(
@@ -51,7 +52,7 @@ async fn a_vm_with_checkpoints_is_replaced_whether_or_not_its_removal_merges_the
     // A disk that is kept has its newest data in the checkpoint's file.
     fabric.lab.user_checkpoint(VM, "later").await.expect("made");
     let old_files = disk_files(&fabric.seen(VM).await);
-    report(&fabric, rpc::RestoreRequest { keep_replaced: true, ..in_place(&point) }).await;
+    report(&fabric, api::RestoreRequest { keep_replaced: true, ..in_place(&point) }).await;
     assert!(old_files.len() == 2 && old_files.iter().all(|file| file.exists()), "{old_files:?}");
 }
 
@@ -102,7 +103,7 @@ async fn a_role_keeps_its_settings_or_the_job_names_what_it_lacks() {
     // The VM is lost, and its failed role remains.
     fabric.lab.stop_vm(VM).await.expect("stopped");
     fabric.lab.lose_vm(VM).await.expect("lost");
-    let recovery = rpc::RestoreRequest { keep_guid: true, ..copy_to(&point, "alpha", "") };
+    let recovery = api::RestoreRequest { keep_guid: true, ..copy_to(&point, "alpha", "") };
     let reported = report(&fabric, recovery).await;
     assert_eq!(fabric.seen(VM).await.group, Some(role), "{reported}");
 
@@ -120,7 +121,7 @@ async fn a_clustered_copy_that_is_left_off_does_not_start_with_the_cluster() {
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
 
     let copy = copy_to(&point, "beta", "copy");
-    report(&fabric, rpc::RestoreRequest { highly_available: true, power_on: false, ..copy }).await;
+    report(&fabric, api::RestoreRequest { highly_available: true, power_on: false, ..copy }).await;
     let role = fabric.seen("copy").await.group.expect("it is clustered");
     assert!(role.values.contains(&("PersistentState".into(), 0)), "{role:?}");
 
@@ -156,7 +157,7 @@ async fn a_vm_that_cannot_be_removed_keeps_its_checkpoints_and_its_role() {
 /// warnings.
 async fn overtaken(
     fabric: &Fabric,
-    request: rpc::RestoreRequest,
+    request: api::RestoreRequest,
     method: &str,
     change: impl AsyncFnOnce(),
 ) -> String {
@@ -179,7 +180,7 @@ async fn a_vm_that_is_renamed_and_moved_meanwhile_is_replaced_and_the_job_says_w
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
     fabric.write(VM, MIB, 7).await;
 
-    let request = rpc::RestoreRequest { new_guid: true, ..started_in_place(&point) };
+    let request = api::RestoreRequest { new_guid: true, ..started_in_place(&point) };
     let warnings = overtaken(&fabric, request, "ValidatePlannedSystem", async || {
         fabric.lab.rename_vm(VM, "broken").await.expect("renamed");
         fabric.lab.migrate_storage("broken", "Volume2").await.expect("moved");
@@ -205,7 +206,7 @@ async fn a_vm_that_is_deleted_meanwhile_comes_back_with_its_role_and_a_warning()
     fabric.vm(VM, "alpha", 4 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
 
-    let request = rpc::RestoreRequest { new_guid: true, ..started_in_place(&point) };
+    let request = api::RestoreRequest { new_guid: true, ..started_in_place(&point) };
     let delete = async || fabric.lab.delete_vm(VM).await.expect("deleted");
     let warnings = overtaken(&fabric, request, "ValidatePlannedSystem", delete).await;
 
@@ -220,7 +221,7 @@ async fn a_restored_vm_that_migrates_before_its_start_does_not_fail_the_job() {
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
 
     let request =
-        rpc::RestoreRequest { highly_available: true, ..copy_to(&point, "alpha", "copy") };
+        api::RestoreRequest { highly_available: true, ..copy_to(&point, "alpha", "copy") };
     let warnings = overtaken(&fabric, request, "BringOnline", async || {
         fabric.lab.migrate("copy", "beta", MigrationKind::Quick).await.expect("migrated");
     })
@@ -244,10 +245,10 @@ async fn a_clustered_vm_gets_no_file_in_a_local_folder_without_consent() {
     assert_ne!(refusal.code, Some(0), "{refusal:?}");
     assert!(format!("{refusal:?}").contains("cannot migrate or fail over"), "{refusal:?}");
 
-    let request = rpc::RestoreRequest { target_folder: local("vm"), ..in_place(&point) };
+    let request = api::RestoreRequest { folder: local("vm"), ..in_place(&point) };
     let job = restored(&fabric, request.clone()).await;
     assert!(job.reason.contains("--force accepts this"), "{job:?}");
-    report(&fabric, rpc::RestoreRequest { force: true, ..request }).await;
+    report(&fabric, api::RestoreRequest { force: true, ..request }).await;
 
     // The VM is tied to its host already.
     assert_eq!(attach().code, Some(0));

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::process::Stdio;
 
+use outrider_api::BackupKind;
 use outrider_lab::GuestWrite;
 use outrider_prerequisites::{have, have_qemu_iscsi};
 use outrider_proto::role::Role;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::binary::outrider;
 use outrider_tests::command::{done, refused, text};
 use outrider_tests::fabric::{MIB, free_address};

@@ -1,8 +1,8 @@
 //! An attack, and a recovery by the shortest commands and their messages (promise 21).
 
+use outrider_api::BackupKind;
 use outrider_lab::{HostSetup, NicSetup, VmSetup};
 use outrider_proto::error_code::RISK_NOT_ACCEPTED;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{cli, done, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::Outcome;

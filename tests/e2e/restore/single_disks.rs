@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{Comparison, DiskSource};
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{in_place, report};
@@ -11,7 +13,7 @@ use outrider_tests::{Fabric, Plan, eventually};
 
 const VM: &str = "ledger";
 
-async fn assert_is_second_disk(fabric: &Fabric, file: &Path, point: &rpc::Point) {
+async fn assert_is_second_disk(fabric: &Fabric, file: &Path, point: &api::RecoveryPoint) {
     let compared = fabric.lab.compare_disk(file, point.checkpoint_id.parse().expect("a GUID"), 1);
     assert_eq!(compared.await.expect("comparable"), Comparison::Identical);
 }
@@ -21,7 +23,7 @@ async fn an_excluded_disk_raises_nothing_survives_restores_and_comes_back_from_a
     let fabric = Fabric::start(Plan::default()).await;
     let disk = || DiskSource::Empty { size: 8 * MIB, block_size: 1 << 20 };
     let scratch = fabric.vm_with(VM, "alpha", vec![disk(), disk()]).await.disks[1].chain[0].clone();
-    fabric.operator.group("nightly", &[VM], rpc::Policy::default()).await;
+    fabric.operator.group("nightly", &[VM], PolicyChanges::default()).await;
     fabric.write(VM, 4 * MIB, 1).await;
     let whole = fabric.operator.backed_up(VM, BackupKind::Full).await;
 
@@ -45,7 +47,7 @@ async fn an_excluded_disk_raises_nothing_survives_restores_and_comes_back_from_a
     assert_eq!((job.state.as_str(), &job.warnings), ("completed", &Vec::new()), "nothing is held");
     let partial = fabric.operator.point(VM, &job.point_id).await;
     assert_eq!((&partial.disks[..], &partial.excluded_disks[..]), whole.disks.split_at(1));
-    assert_eq!(partial.omitted, []);
+    assert_eq!(partial.omitted_disks, []);
 
     // The older point gives the disk back: to this machine, and to the running VM of another host.
     let to = fabric.dir().join("one-disk").display().to_string();
@@ -80,7 +82,7 @@ async fn an_excluded_disk_raises_nothing_survives_restores_and_comes_back_from_a
     // In place, the VM keeps its excluded disk, also under a new GUID.
     let content = std::fs::read(&scratch).expect("there");
     let reported =
-        report(&fabric, rpc::RestoreRequest { new_guid: true, ..in_place(&partial) }).await;
+        report(&fabric, api::RestoreRequest { new_guid: true, ..in_place(&partial) }).await;
     assert_eq!(fabric.seen(VM).await.disks[1].chain, std::slice::from_ref(&scratch), "{reported}");
     // A point that holds an old state of the disk replaces it, but its file has no backup and stays.
     let replace = fabric.seen(VM).await.id.to_string();
@@ -90,7 +92,7 @@ async fn an_excluded_disk_raises_nothing_survives_restores_and_comes_back_from_a
     })
     .await;
     let reported =
-        report(&fabric, rpc::RestoreRequest { replace, new_guid: true, ..in_place(&whole) }).await;
+        report(&fabric, api::RestoreRequest { replace, new_guid: true, ..in_place(&whole) }).await;
     fabric.assert_disks_are(&fabric.seen(VM).await, &whole).await;
     assert!(std::fs::read(&scratch).expect("kept") == content, "{reported}");
 }

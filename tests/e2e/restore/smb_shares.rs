@@ -4,10 +4,11 @@
 use std::ffi::OsString;
 use std::path::Path;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::Comparison;
 use outrider_prerequisites::program;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_qemulab::process::Process;
 use outrider_tests::binary::outrider;
 use outrider_tests::fabric::{MIB, free_address};
@@ -160,14 +161,20 @@ async fn a_vm_is_restored_onto_a_share_and_backed_up_from_it() {
     let _machine = client(&tools, fabric.dir(), &variables, job, &files);
 
     let target_folder = share.join("copy").display().to_string();
-    report(&fabric, rpc::RestoreRequest { target_folder, ..copy_to(&point, "beta", "copy") }).await;
+    report(
+        &fabric,
+        api::RestoreRequest { folder: target_folder, ..copy_to(&point, "beta", "copy") },
+    )
+    .await;
     let copy = fabric.seen("copy").await;
     assert!(copy.disks[0].chain[0].starts_with(&share), "{copy:?}");
     fabric.assert_disks_are(&copy, &point).await;
-    for (seed, kind) in [(7, BackupKind::Full), (8, BackupKind::Incremental)] {
+    for (seed, kind, name) in
+        [(7, BackupKind::Full, "full"), (8, BackupKind::Incremental, "incremental")]
+    {
         fabric.write("copy", 2 * MIB, seed).await;
         let point = fabric.operator.backed_up("copy", kind).await;
-        assert_eq!(point.kind(), kind);
+        assert_eq!(point.kind, name);
         fabric.assert_restores_exactly(&point, "alpha").await;
     }
 }

@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_disk::vhdx::{CreateOptions, VhdxWriter};
 use outrider_lab::{DiskSource, Fault, FaultKind, HoldSpec, NicSetup, VmSetup, WaitFor, When};
 use outrider_proto::error_code::LOW_SPACE;
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{done, refused, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{OldFile, copy_to, files_of_restores, in_place, restored};
@@ -42,8 +43,8 @@ async fn in_place_each_disk_returns_to_its_volume_and_a_flawless_restore_has_no_
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
 
     let old_disk = OldFile::at(&data_disk);
-    let copy = rpc::RestoreRequest { disconnect: true, ..copy_to(&point, "alpha", "copy") };
-    for request in [copy, rpc::RestoreRequest { power_on: true, ..in_place(&point) }] {
+    let copy = api::RestoreRequest { disconnect: true, ..copy_to(&point, "alpha", "copy") };
+    for request in [copy, api::RestoreRequest { power_on: true, ..in_place(&point) }] {
         let job = restored(&fabric, request).await;
         assert_eq!((job.state.as_str(), &job.warnings), ("completed", &Vec::new()), "{job:?}");
     }
@@ -97,16 +98,17 @@ async fn a_test_restore_takes_a_volume_with_room_or_raises_an_alarm() {
 /// Returns the job and that program's file.
 async fn start_and_crowd(
     fabric: &Fabric,
-    request: rpc::RestoreRequest,
+    request: api::RestoreRequest,
     disk: &SmallDisk,
     free_bytes: u64,
 ) -> (String, PathBuf) {
-    let target_folder = text(&disk.path.join(&request.new_name)).to_owned();
+    let target_folder = text(&disk.path.join(&request.name)).to_owned();
     let method = if request.instant { "RealizePlannedSystem" } else { "ImportSystemDefinition" };
     let spec = HoldSpec { method: method.into(), vm: None, host: None, when: When::Before };
     let hold = fabric.lab.hold(spec).await.expect("a hold");
 
-    let job = fabric.operator.restore(rpc::RestoreRequest { target_folder, ..request }).await;
+    let job =
+        fabric.operator.restore(api::RestoreRequest { folder: target_folder, ..request }).await;
     let job_id = job.expect("it fits").job_id;
     fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("it has begun");
 
@@ -140,7 +142,7 @@ async fn every_writer_leaves_the_reserve_also_if_another_program_takes_the_space
 
     // The reserve is 8 MiB. The 8 MiB of data would fit into what is left, but not beside that.
     let disk = SmallDisk::mount(&fabric.dir().join("small"), 80 * MIB);
-    let copy = rpc::RestoreRequest { disconnect: true, ..copy_to(&point, "alpha", "copy") };
+    let copy = api::RestoreRequest { disconnect: true, ..copy_to(&point, "alpha", "copy") };
     let (job_id, filler) = start_and_crowd(&fabric, copy.clone(), &disk, 12 * MIB).await;
     let job = fabric.operator.ended(&job_id).await;
     assert_eq!(job.error_code, LOW_SPACE.code, "{job:?}");
@@ -156,7 +158,7 @@ async fn every_writer_leaves_the_reserve_also_if_another_program_takes_the_space
 
     // The VM of an instant recovery already runs, so its job waits.
     std::fs::remove_file(filler).expect("removed");
-    let instant = rpc::RestoreRequest { instant: true, ..copy };
+    let instant = api::RestoreRequest { instant: true, ..copy };
     let (job_id, filler) = start_and_crowd(&fabric, instant, &disk, 7 * MIB).await;
     wait_for_reason(&fabric, &job_id, "its disks are copied when you free space").await;
     assert_eq!(fabric.seen("copy").await.enabled_state, 2);

@@ -1,7 +1,8 @@
 //! A host goes down or a VM moves in the middle of a restore: another host continues it where that is safe.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{DiskSource, GuestWrite, HoldSpec, MigrationKind, WaitFor, When};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, files_of_restores, in_place, planned};
 use outrider_tests::wait::DEADLINE;
@@ -11,7 +12,7 @@ const VM: &str = "ledger";
 
 /// A recovery point of a VM on `alpha`, whose second disk has changed since. `alpha` restores its first
 /// disk within seconds, and needs minutes for the second.
-async fn protected() -> (Fabric, rpc::Point) {
+async fn protected() -> (Fabric, api::RecoveryPoint) {
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.restart_agent_with("alpha", "[bandwidth]\nrestore_limit = \"128 KiB\"").await;
     fabric.agent("alpha").ready().await;
@@ -28,7 +29,7 @@ fn disk(size: u64) -> DiskSource {
 }
 
 /// The content of a restore's `outrider-restore.json`.
-fn progress_file(fabric: &Fabric, job: &rpc::Job) -> Option<serde_json::Value> {
+fn progress_file(fabric: &Fabric, job: &api::Job) -> Option<serde_json::Value> {
     let files = files_of_restores(fabric).into_iter();
     let files = files.filter(|file| file.ends_with("outrider-restore.json"));
     let mut all = files.filter_map(|file| -> Option<serde_json::Value> {
@@ -38,7 +39,7 @@ fn progress_file(fabric: &Fabric, job: &rpc::Job) -> Option<serde_json::Value> {
 }
 
 /// Starts a restore on `alpha`, which goes down while it writes the second disk. `beta` completes it.
-async fn interrupted(fabric: &mut Fabric, request: rpc::RestoreRequest) {
+async fn interrupted(fabric: &mut Fabric, request: api::RestoreRequest) {
     let job = fabric.operator.restore(request).await.expect("starts");
     eventually("the first disk is complete", async || {
         let progress = progress_file(fabric, &job).ok_or("not begun")?;
@@ -96,7 +97,7 @@ async fn another_host_finishes_a_copy_but_not_one_whose_vm_may_exist() {
 const PIECES: u64 = 64;
 
 /// A slow restore on `alpha` that has made a part of its second disk durable.
-async fn partly_restored() -> (Fabric, rpc::Point, rpc::Job) {
+async fn partly_restored() -> (Fabric, api::RecoveryPoint, api::Job) {
     // Each piece lies in a leaf page of its own, and takes two seconds to restore.
     const PIECE_DISTANCE: u64 = 32 * MIB;
     let mut fabric = Fabric::start(Plan::default()).await;
@@ -167,7 +168,7 @@ async fn a_restore_in_place_follows_a_live_migration_and_writes_no_disk_twice() 
         let host = Some(from.to_owned());
         let spec = HoldSpec { method: method.into(), vm: None, host, when: When::Before };
         let hold = fabric.lab.hold(spec).await.expect("a hold");
-        let request = rpc::RestoreRequest { power_on: true, ..in_place(&point) };
+        let request = api::RestoreRequest { power_on: true, ..in_place(&point) };
         let job = fabric.operator.restore(request).await.expect("starts");
         fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("it gets there");
         fabric.lab.migrate(VM, to, MigrationKind::Live).await.expect("migrated");

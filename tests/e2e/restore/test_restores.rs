@@ -3,8 +3,11 @@
 
 use std::path::PathBuf;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{Fault, FaultKind, HoldSpec, VmShape, WaitFor, When};
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
+use outrider_settings::policy::TestRestoreMode;
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{files_of_restores, planned};
 use outrider_tests::wait::DEADLINE;
@@ -19,7 +22,7 @@ fn edit(fabric: &Fabric, args: &[&str]) {
 }
 
 /// The VM's test restore result, once one after `last` has ended.
-async fn proof_after(fabric: &Fabric, last: &str) -> rpc::Proof {
+async fn proof_after(fabric: &Fabric, last: &str) -> api::TestRestoreResult {
     eventually("a test restore has a result", async || {
         let vm = fabric.operator.vm(VM).await.map_err(|e| e.to_string())?;
         vm.proof.filter(|proof| proof.job_id != last).ok_or_else(|| "none yet".to_owned())
@@ -86,10 +89,10 @@ async fn a_group_test_restores_its_vms_and_a_test_vm_is_never_taken_for_one_of_t
     let proof = proof_after(&fabric, "").await;
     assert_eq!((&*proof.result, &proof.point_id), ("proven", &point.point_id), "{proof:?}");
     let job = fabric.operator.ended(&proof.job_id).await;
-    assert!(job.host_clean && job.restored_vm.is_none(), "{job:?}");
+    assert!(job.host_clean && job.restored_vm.is_empty(), "{job:?}");
     assert!(job.reason.contains("has booted"), "{job:?}");
     assert_eq!((job.state.as_str(), &job.warnings), ("completed", &Vec::new()));
-    let guid = &point.vm.as_ref().expect("a VM").guid;
+    let guid = &point.vm_key().expect("a VM").guid.to_string();
     let screen = fabric.dir().join(format!("node-alpha/screens/{guid}.bmp"));
     assert!(job.reason.contains(&*screen.to_string_lossy()), "{job:?}");
     let picture = std::fs::read(screen).expect("a picture of the screen");
@@ -101,11 +104,10 @@ async fn a_group_test_restores_its_vms_and_a_test_vm_is_never_taken_for_one_of_t
     let shown = fabric.operator.cli(&["point", "show", &point.point_id]);
     assert!(shown.stdout.contains("restored and booted in"), "{shown:?}");
 
-    // A client that does not know the rule leaves it as it is.
-    let mut policy = groups[0].policy.clone().expect("a policy");
-    policy.proof = None;
-    let kept = fabric.operator.edit_group("nightly", policy).await.policy.expect("a policy");
-    assert_eq!(kept.proof.map(|rule| rule.every_ms), Some(2_592_000_000));
+    // A change that does not name the rule leaves it as it is.
+    let policy = PolicyChanges { no_quiesce: Some(false), ..PolicyChanges::default() };
+    let kept = fabric.operator.edit_group("nightly", policy).await.policy;
+    assert_eq!(kept.prove.map(|rule| rule.every_ms), Some(2_592_000_000));
 
     // On another host, in a folder of the operator's, without a start.
     let folder = fabric.dir().join("tests");
@@ -125,7 +127,7 @@ async fn a_group_test_restores_its_vms_and_a_test_vm_is_never_taken_for_one_of_t
         ],
     );
     let second = proof_after(&fabric, &proof.job_id).await;
-    assert!(second.disks_only && second.result == "proven", "{second:?}");
+    assert!(second.checked == TestRestoreMode::Disks && second.result == "proven", "{second:?}");
     assert_eq!(fabric.operator.ended(&second.job_id).await.host, "beta");
     edit(&fabric, &["--test-restore-folder", &format!("{place}/nowhere")]);
     let failed = eventually("it fails", async || {
@@ -151,7 +153,7 @@ async fn nothing_stays_when_the_agent_dies_the_job_is_cancelled_or_the_removal_f
     fabric.vm(VM, "alpha", 16 * MIB).await;
     fabric.operator.backed_up(VM, BackupKind::Full).await;
     let before = files_of_restores(&fabric);
-    fabric.operator.group("nightly", &[VM], rpc::Policy::default()).await;
+    fabric.operator.group("nightly", &[VM], PolicyChanges::default()).await;
     let steps = [
         ("RealizePlannedSystem", When::Before, "killed"),
         ("RealizePlannedSystem", When::After, "killed"),

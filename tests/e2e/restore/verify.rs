@@ -1,8 +1,10 @@
 //! `outrider verify`: each level finds its kind of damage, the results stay with the points, and a
 //! changed report is noticed.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{Fault, FaultKind};
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::corruption::corrupt_disk_chunks;
 use outrider_tests::fabric::MIB;
@@ -10,10 +12,11 @@ use outrider_tests::operator::run;
 use outrider_tests::{Fabric, Plan, eventually};
 
 /// The levels at which a point was verified, with a `!` before those that failed.
-async fn results(fabric: &Fabric, point: &rpc::Point) -> Vec<String> {
+async fn results(fabric: &Fabric, point: &api::RecoveryPoint) -> Vec<String> {
     let verified = fabric.operator.point(&point.vm_name, &point.point_id).await.verified;
-    let word =
-        |v: rpc::Verification| if v.failure.is_empty() { v.level } else { format!("!{}", v.level) };
+    let word = |v: api::VerificationResult| {
+        if v.failure.is_empty() { v.level } else { format!("!{}", v.level) }
+    };
     verified.into_iter().map(word).collect()
 }
 
@@ -67,7 +70,7 @@ async fn a_signed_report_has_the_results_and_the_measured_times() {
         fabric.vm(vm, "alpha", 4 * MIB).await;
         points.push(fabric.operator.backed_up(vm, BackupKind::Full).await);
     }
-    fabric.operator.group("shop", &["db", "web"], rpc::Policy::default()).await;
+    fabric.operator.group("shop", &["db", "web"], PolicyChanges::default()).await;
     let booted = done(&fabric, &["verify", "boot", "--group", "shop"]);
     assert_eq!(results(&fabric, &points[0]).await, ["restore", "boot"]);
     let (method, description) = ("RealizePlannedSystem".into(), "out of order".into());

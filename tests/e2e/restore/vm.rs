@@ -3,10 +3,12 @@
 
 use std::path::PathBuf;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{
     DiskSource, Fault, FaultKind, HoldSpec, HostSetup, NicSetup, VmSetup, VmState, WaitFor, When,
 };
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{
@@ -68,18 +70,18 @@ async fn a_vm_on_another_host_is_adjusted_and_each_adjustment_is_reported() {
     assert!(!reported.contains("\"External\""), "the same name needs no attention: {reported}");
 
     // The operator chooses the switch.
-    let switches = vec![rpc::SwitchChoice { from: "Lab".into(), to: "Test".into() }];
-    let chosen = rpc::RestoreRequest { switches, ..copy_to(&point, "beta", "chosen") };
+    let switches = vec![("Lab".into(), "Test".into())];
+    let chosen = api::RestoreRequest { switches, ..copy_to(&point, "beta", "chosen") };
     report(&fabric, chosen).await;
     let chosen = fabric.seen("chosen").await;
     assert_eq!(chosen.nics[1].1.as_deref(), Some("Test"), "{chosen:?}");
-    let off = rpc::RestoreRequest { disconnect: true, ..copy_to(&point, "beta", "off") };
+    let off = api::RestoreRequest { disconnect: true, ..copy_to(&point, "beta", "off") };
     let reported = report(&fabric, off).await;
     assert!(!reported.contains("adapter"), "it was asked for: {reported}");
     assert!(fabric.seen("off").await.nics.iter().all(|(_, switch)| switch.is_none()));
-    let switches = vec![rpc::SwitchChoice { from: "Lab".into(), to: "Nowhere".into() }];
+    let switches = vec![("Lab".into(), "Nowhere".into())];
     let before = files_of_restores(&fabric);
-    let wrong = rpc::RestoreRequest { switches, ..copy_to(&point, "beta", "wrong") };
+    let wrong = api::RestoreRequest { switches, ..copy_to(&point, "beta", "wrong") };
     let job = restored(&fabric, wrong).await;
     assert_eq!(job.error_code, "OUT-N-0008", "{job:?}");
     assert!(job.reason.contains("External, Test"), "it names what there is: {job:?}");
@@ -124,7 +126,7 @@ async fn what_a_host_cannot_run_is_refused_before_anything_is_written() {
         (deep.display().to_string(), "shorter folder"),
     ];
     for (folder, says) in folders {
-        let request = rpc::RestoreRequest { target_folder: folder, ..in_place(&running) };
+        let request = api::RestoreRequest { folder, ..in_place(&running) };
         let job = restored(&fabric, request).await;
         assert_eq!(job.error_code, "OUT-N-0008", "{job:?}");
         assert!(job.reason.contains(says), "{says}: {job:?}");
@@ -142,7 +144,7 @@ async fn what_a_host_cannot_run_is_refused_before_anything_is_written() {
     assert!(job.reason.contains("--discard-saved-state"), "{job:?}");
     assert_eq!(files_of_restores(&fabric), before, "nothing was written");
     let discard =
-        rpc::RestoreRequest { discard_saved_state: true, ..copy_to(&saved, "beta", "saved") };
+        api::RestoreRequest { discard_saved_state: true, ..copy_to(&saved, "beta", "saved") };
     let reported = report(&fabric, discard).await;
     assert!(!reported.contains("saved state"), "a requested discard needs no warning: {reported}");
     let state = fabric.seen("saved").await;
@@ -156,20 +158,17 @@ async fn a_boot_check_reports_what_was_seen_and_one_that_hyperv_cannot_make_is_r
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
-    let check = |text: &str| {
-        Some(rpc::BootCheck { patience_ms: 60_000, text: text.to_owned(), ..Default::default() })
+    let checked = |text: &str, name: &str| api::RestoreRequest {
+        boot_check_seconds: 60,
+        boot_text: text.to_owned(),
+        ..copy_to(&point, "beta", name)
     };
     let before = files_of_restores(&fabric);
-    let text = rpc::RestoreRequest { boot_check: check("up"), ..copy_to(&point, "beta", "first") };
-    let job = restored(&fabric, text).await;
+    let job = restored(&fabric, checked("up", "first")).await;
     assert_eq!(job.error_code, "OUT-N-0008", "{job:?}");
     assert!(job.reason.contains("--boot-text"), "{job:?}");
     assert_eq!(files_of_restores(&fabric), before, "nothing was written");
-    let request = rpc::RestoreRequest {
-        boot_check: check(""),
-        power_on: false,
-        ..copy_to(&point, "beta", "second")
-    };
+    let request = api::RestoreRequest { power_on: false, ..checked("", "second") };
     let job = fabric.operator.restore(request).await.expect("started");
     let reported = fabric.operator.done(&job.job_id).await.reason;
     assert!(
@@ -184,7 +183,7 @@ async fn a_virtual_tpm_is_warned_about_at_its_backup_and_where_its_certificates_
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 16 * MIB).await;
     setup(&fabric, VmSetup { tpm: true, ..VmSetup::default() }).await;
-    fabric.operator.group("ledgers", &[VM], rpc::Policy::default()).await;
+    fabric.operator.group("ledgers", &[VM], PolicyChanges::default()).await;
     done(&fabric, &["group", "edit", "ledgers", "--keep-guardians=false"]);
     let job = fabric.operator.backup(VM, BackupKind::Full).await;
     let job = fabric.operator.done(&job.job_id).await;
@@ -203,7 +202,10 @@ async fn a_virtual_tpm_is_warned_about_at_its_backup_and_where_its_certificates_
         "{reported}"
     );
     assert!(job.reason.contains("could not be unwrapped"), "the start's own words: {job:?}");
-    assert!(job.state == "failed" && job.restored_vm.is_some(), "not running is not done: {job:?}");
+    assert!(
+        job.state == "failed" && !job.restored_vm.is_empty(),
+        "not running is not done: {job:?}"
+    );
     let locked = fabric.seen("locked").await;
     assert_eq!(locked.enabled_state, 3, "there, and off: {locked:?}");
     fabric.assert_disks_are(&locked, &point).await;
@@ -234,7 +236,7 @@ async fn in_place_the_vm_stays_clustered_with_its_groups_settings_and_old_files_
     fabric.lab.set_fault(Fault::new(busy).times(2)).await.expect("in force");
 
     let reported =
-        report(&fabric, rpc::RestoreRequest { power_on: true, ..in_place(&point) }).await;
+        report(&fabric, api::RestoreRequest { power_on: true, ..in_place(&point) }).await;
     let after = fabric.seen(VM).await;
     assert_eq!((after.id, after.enabled_state), (before.id, 2), "{after:?}");
     fabric.assert_disks_are(&after, &point).await;
@@ -251,7 +253,7 @@ async fn in_place_the_vm_stays_clustered_with_its_groups_settings_and_old_files_
 
     // The replaced files are kept on request.
     let files: Vec<PathBuf> = after.disks.iter().flat_map(|d| d.chain.clone()).collect();
-    report(&fabric, rpc::RestoreRequest { keep_replaced: true, ..in_place(&point) }).await;
+    report(&fabric, api::RestoreRequest { keep_replaced: true, ..in_place(&point) }).await;
     assert!(files.iter().all(|f| f.exists()), "kept: {files:?}");
 }
 
@@ -366,7 +368,7 @@ async fn an_agent_killed_at_any_step_of_a_restore_in_place_finishes_it_afterward
         let vm = (method == "DestroySystem").then(|| VM.to_owned());
         let spec = HoldSpec { method: method.into(), vm, host: Some("alpha".into()), when };
         let hold = fabric.lab.hold(spec).await.expect("a hold");
-        let request = rpc::RestoreRequest { power_on: true, ..in_place(&point) };
+        let request = api::RestoreRequest { power_on: true, ..in_place(&point) };
         let job = fabric.operator.restore(request).await.expect("starts");
         fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("it gets there");
         fabric.agent("alpha").kill();
@@ -405,10 +407,10 @@ async fn a_guid_is_not_kept_while_its_vm_runs_on_another_host() {
     fabric.vm_with(VM, "alpha", vec![DiskSource::Empty { size: 16 * MIB, block_size: 0 }]).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
     let before = files_of_restores(&fabric);
-    let request = rpc::RestoreRequest {
+    let request = api::RestoreRequest {
         point_id: point.point_id.clone(),
         to_host: "beta".into(),
-        new_name: "twin".into(),
+        name: "twin".into(),
         keep_guid: true,
         ..Default::default()
     };
@@ -452,7 +454,7 @@ async fn the_command_after_a_restore_knows_the_vm_although_its_event_is_lost() {
 }
 
 /// Removes the folder of the disk that a failed restore offers for a plain VM, if it does.
-fn remove_kept_disks(fabric: &Fabric, job: &rpc::Job) -> bool {
+fn remove_kept_disks(fabric: &Fabric, job: &api::Job) -> bool {
     let offer = job.warnings.iter().find_map(|it| it.split_once("-VHDPath '")?.1.split_once('\''));
     let Some((disk, _)) = offer else { return false };
     outrider_disk::open_disk(disk).expect("a complete disk");

@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
+use outrider_api::BackupKind;
 use outrider_lab::{GateSpec, WaitFor};
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
@@ -102,7 +103,7 @@ async fn a_retention_policy_expires_points_and_explains_why_others_stay() {
     let issued = fabric.ca.issue(Role::Operator, "second", Duration::from_secs(3600));
     issued.expect("issued").save(&second).expect("saved");
     fabric.vm(VM, "alpha", 8 * MIB).await;
-    fabric.operator.group("daily", &[VM], rpc::Policy::default()).await;
+    fabric.operator.group("daily", &[VM], PolicyChanges::default()).await;
     for seed in 1..=5 {
         fabric.write(VM, MIB, seed).await;
         fabric.operator.backed_up(VM, BackupKind::Incremental).await;
@@ -118,9 +119,8 @@ async fn a_retention_policy_expires_points_and_explains_why_others_stay() {
     );
     // A rule that keeps less takes effect when a second operator wants it, too.
     let set = ["group", "retention", "set", "daily", "--keep-last", "1"];
-    for _ in 0..2 {
-        refused(&fabric, &set, "a second operator runs the same command");
-    }
+    refused(&fabric, &set, "a second operator runs the same command");
+    refused(&fabric, &set, "(change retention: daily, groups/daily keep");
     let agreed = tokio::task::block_in_place(|| fabric.operator.cli_as(&second, &set));
     assert_eq!(agreed.code, Some(0), "{agreed:?}");
     eventually("the oldest expire", async || {
@@ -142,7 +142,7 @@ async fn garbage_collection_keeps_what_an_unfinished_backup_has_stored() {
     let mut fabric = Fabric::start(quick("1s")).await;
     // With small chunks a leaf page covers 8 MiB.
     fabric.vm(VM, "alpha", 128 * MIB).await;
-    let policy = rpc::Policy { chunk_size: 64 << 10, ..Default::default() };
+    let policy = PolicyChanges { chunk_size: Some(64 << 10), ..Default::default() };
     fabric.operator.group("daily", &[VM], policy).await;
     let spec = GateSpec { vm: VM.to_owned(), host: Some("alpha".to_owned()), budget: 60 * MIB };
     let gate = fabric.lab.set_gate(spec).await.expect("a gate");

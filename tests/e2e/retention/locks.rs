@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_process::runtime::clock::{Clock, ManualClock, SystemClock};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_proto::time::HOUR;
 use outrider_storage::locks::PointLocks;
 use outrider_tests::binary::Program;
@@ -24,17 +25,17 @@ pub(super) async fn started(plan: Plan) -> Fabric {
     fabric
 }
 
-pub(super) async fn back_up(fabric: &Fabric) -> rpc::Point {
+pub(super) async fn back_up(fabric: &Fabric) -> api::RecoveryPoint {
     fabric.write(VM, MIB, rand::random()).await;
     fabric.operator.backed_up(VM, BackupKind::Incremental).await
 }
 
-pub(super) fn why(fabric: &Fabric, point: &rpc::Point) -> Value {
+pub(super) fn why(fabric: &Fabric, point: &api::RecoveryPoint) -> Value {
     done(fabric, &["point", "why", &point.point_id])["point"].take()
 }
 
 /// Locks a point as soon as the leader has compared its clock with others.
-async fn lock(fabric: &Fabric, point: &rpc::Point, until: &str) -> Value {
+async fn lock(fabric: &Fabric, point: &api::RecoveryPoint, until: &str) -> Value {
     eventually("the point is locked", async || {
         let outcome = cli(fabric, &["point", "lock", &point.point_id, "--until", until, "--json"]);
         if outcome.code == Some(0) { Ok(outcome.json()) } else { Err(format!("{outcome:?}")) }
@@ -42,14 +43,14 @@ async fn lock(fabric: &Fabric, point: &rpc::Point, until: &str) -> Value {
     .await
 }
 
-fn assert_locked(fabric: &Fabric, point: &rpc::Point) {
+fn assert_locked(fabric: &Fabric, point: &api::RecoveryPoint) {
     let shown = why(fabric, point);
     let until = shown["locked_until_unix_ms"].as_u64();
     assert!(shown["state"] == "kept" && until > Some(SystemClock::new().unix_millis()), "{shown}");
     refused(fabric, &["point", "delete", &point.point_id, "--last"], "it is locked by");
 }
 
-async fn lock_ends(fabric: &Fabric, point: &rpc::Point) {
+async fn lock_ends(fabric: &Fabric, point: &api::RecoveryPoint) {
     eventually("the lock ends", async || {
         let shown = why(fabric, point);
         if shown["locked_until_unix_ms"] == 0 { Ok(()) } else { Err(shown.to_string()) }
@@ -66,7 +67,7 @@ async fn are_listed(fabric: &Fabric, expected: usize) {
 }
 
 /// The remaining time of a lock when a storage node last saved it.
-async fn saved_lock(fabric: &Fabric, place: usize, point: &rpc::Point) -> Duration {
+async fn saved_lock(fabric: &Fabric, place: usize, point: &api::RecoveryPoint) -> Duration {
     eventually("the storage node has the lock", async || {
         let locks = PointLocks::open(&fabric.storage_dir(place), Arc::new(ManualClock::at(0)));
         let left = locks.expect("readable").left(&point.point_id.parse().expect("an id"));

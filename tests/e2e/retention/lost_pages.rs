@@ -1,8 +1,9 @@
 //! Removal and garbage collection continue while a recovery point has lost its pages.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_format::segment::SegmentKind;
 use outrider_lab::GuestWrite;
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::process::Process;
@@ -11,7 +12,7 @@ use outrider_tests::{Fabric, Plan, corruption, eventually};
 use crate::retention::lifecycle::{collected, quick};
 
 /// Backs up a new VM that shares no data with others.
-async fn point_of(fabric: &Fabric, vm: &str, seed: u64) -> rpc::Point {
+async fn point_of(fabric: &Fabric, vm: &str, seed: u64) -> api::RecoveryPoint {
     fabric.vm(vm, "alpha", 16 * MIB).await;
     fabric.lab.guest_write(GuestWrite::at(vm, 0, 0, 8 * MIB, seed)).await.expect("written");
     fabric.operator.backed_up(vm, BackupKind::Full).await

@@ -1,7 +1,7 @@
 //! Retention never surprises: only a change of retention expires points, and it says how many.
 
+use outrider_api::BackupKind;
 use outrider_lab::DiskSource;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, eventually};

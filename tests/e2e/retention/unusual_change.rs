@@ -1,8 +1,8 @@
 //! A guest rewrites its disk with incompressible data, and the last clean point stays.
 
+use outrider_api::BackupKind;
 use outrider_disk::{ByteRange, RangeSet};
 use outrider_lab::GuestWrite;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::corruption::corrupt_disk_chunks;
 use outrider_tests::fabric::MIB;

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
+use outrider_api::BackupKind;
 use outrider_disk::vhdx::RegionTable;
 use outrider_lab::{DiskSource, GuestWrite, WaitFor};
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::cli;
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;

@@ -1,10 +1,11 @@
 //! What a rollback does to a VM on the simulated cluster, and what it leaves alone.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_disk::DiskWriter;
 use outrider_lab::{
     CreateVm, DiskSource, Fault, FaultKind, GuestWrite, Relation, VmSetup, VmShape, VmState,
 };
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{cli, done};
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{files_of_restores, group};
@@ -15,11 +16,11 @@ pub(super) const RUNNING: u16 = 2;
 const DISK_BYTES: u64 = 32 * MIB;
 
 /// A running, clustered VM with two disks, and its first recovery point.
-pub(super) async fn backed_up_vm() -> (Fabric, rpc::Point) {
+pub(super) async fn backed_up_vm() -> (Fabric, api::RecoveryPoint) {
     backed_up_vm_in(Plan::default()).await
 }
 
-pub(super) async fn backed_up_vm_in(plan: Plan) -> (Fabric, rpc::Point) {
+pub(super) async fn backed_up_vm_in(plan: Plan) -> (Fabric, api::RecoveryPoint) {
     let fabric = Fabric::start(plan).await;
     let disks = [DISK_BYTES, 4 * MIB].map(|size| DiskSource::Empty { size, block_size: 0 });
     fabric.vm_with(VM, "alpha", disks.into()).await;
@@ -67,7 +68,7 @@ async fn all_settings(fabric: &Fabric) -> String {
     format!("{vms:#?}")
 }
 
-async fn roll_back(fabric: &Fabric, point: &rpc::Point, options: &[&str]) -> rpc::Job {
+async fn roll_back(fabric: &Fabric, point: &api::RecoveryPoint, options: &[&str]) -> api::Job {
     let command = ["rollback", "--point", &point.point_id, "--again", "--power-on", "--wait"];
     let answer = done(fabric, &[&command, options].concat());
     let job = fabric.operator.done(answer["jobs"][0]["job_id"].as_str().expect("a job")).await;

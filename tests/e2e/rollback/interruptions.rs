@@ -1,8 +1,9 @@
 //! A rollback is disturbed at each call that changes something. The disks then have exactly the old data
 //! or that of the recovery point, whichever the job reports, and the VM runs.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{Fault, FaultKind, HoldSpec, MigrationKind, WaitFor, When};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::restores::cancel_on;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, eventually};
@@ -127,17 +128,16 @@ async fn disturb_each_step(incident: Incident) {
     }
 }
 
-async fn start(fabric: &Fabric, point: &rpc::Point, quick: bool) -> rpc::Job {
-    let request = rpc::RestoreRequest {
+async fn start(fabric: &Fabric, point: &api::RecoveryPoint, quick: bool) -> api::Job {
+    let request = api::RollbackRequest {
         point_id: point.point_id.clone(),
-        rollback: true,
         again: true,
         quick,
         power_on: true,
-        ..rpc::RestoreRequest::default()
+        ..api::RollbackRequest::default()
     };
     eventually("the rollback starts", async || {
-        fabric.operator.restore(request.clone()).await.map_err(|refusal| refusal.to_string())
+        fabric.operator.roll_back(request.clone()).await.map_err(|refusal| refusal.to_string())
     })
     .await
 }

@@ -1,7 +1,9 @@
 //! What the coordinators decide about rollbacks, and what follows from one.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{GuestWrite, MigrationKind};
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -11,12 +13,12 @@ use crate::offsite::targets::target;
 use crate::retention::lifecycle::{collected, quick};
 use crate::retention::unusual_change::encrypt;
 
-async fn fabric_with(vms: &[&str], size_bytes: u64) -> (Fabric, Vec<rpc::Point>) {
+async fn fabric_with(vms: &[&str], size_bytes: u64) -> (Fabric, Vec<api::RecoveryPoint>) {
     let fabric = Fabric::start(Plan::default()).await;
     for vm in vms {
         fabric.vm(vm, "alpha", size_bytes).await;
     }
-    fabric.operator.group("gold", vms, rpc::Policy::default()).await;
+    fabric.operator.group("gold", vms, PolicyChanges::default()).await;
 
     let mut points = Vec::new();
     for vm in vms {
@@ -28,7 +30,7 @@ async fn fabric_with(vms: &[&str], size_bytes: u64) -> (Fabric, Vec<rpc::Point>)
 async fn rollback_count(fabric: &Fabric, vm: &str) -> usize {
     let jobs = fabric.operator.jobs(vm).await;
 
-    jobs.iter().filter(|job| job.job_type() == rpc::JobType::Rollback).count()
+    jobs.iter().filter(|job| job.job_type == api::JobType::Rollback).count()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -44,15 +46,6 @@ async fn a_plan_has_bytes_and_downtime_and_a_refusal_names_the_way_out() {
     assert!(outline["estimate"]["downtime_ms"].as_u64() > Some(0), "{outline}");
     assert_eq!(outline["guid"], fabric.seen("web").await.id.to_string());
     assert!(cli(&fabric, &command).stdout.contains("the VM is off for about"));
-
-    let elsewhere = rpc::RestoreRequest {
-        vm: "web".into(),
-        to_host: "beta".into(),
-        rollback: true,
-        ..rpc::RestoreRequest::default()
-    };
-    let refusal = fabric.operator.restore(elsewhere).await.expect_err("it stays on its host");
-    assert!(refusal.message().contains("only the content"), "{refusal}");
 
     fabric.lab.delete_vm("web").await.expect("deleted");
     eventually("the VM is gone", async || match cli(&fabric, &command) {
@@ -140,7 +133,7 @@ async fn after_a_quick_rollback_of_an_attack_all_data_is_compared_and_no_new_ala
     assert_marks_with_ways_back(&fabric, &cleared, &encrypted);
 
     let next = fabric.operator.backed_up("erp", BackupKind::Incremental).await;
-    assert_ne!(next.kind(), BackupKind::Incremental);
+    assert_ne!(next.kind, "incremental");
     assert!(fabric.operator.jobs("erp").await[0].why.contains("quick rollback"));
     assert_eq!((next.suspicion.as_str(), next.change_warning.as_str()), ("", ""));
     assert_eq!(fabric.operator.vm("erp").await.expect("known").unusual_change, None);
@@ -166,7 +159,7 @@ async fn a_standby_that_holds_the_discarded_state_says_so_until_the_next_backup(
 async fn a_vm_is_rolled_back_to_a_point_that_only_a_target_has() {
     let fabric = Fabric::start(quick("1s")).await;
     fabric.vm("web", "alpha", 4 * MIB).await;
-    fabric.operator.group("gold", &["web"], rpc::Policy::default()).await;
+    fabric.operator.group("gold", &["web"], PolicyChanges::default()).await;
     let old_point = fabric.operator.backed_up("web", BackupKind::Full).await;
     target(&fabric, "add nas --allow-local", &[text(&fabric.dir().join("nas"))]);
     target(&fabric, "policy add all --group gold --to nas", &[]);

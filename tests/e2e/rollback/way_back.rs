@@ -1,7 +1,9 @@
 //! Rollbacks and replacements store the state that they discard, and can be undone.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{Fault, FaultKind, GuestWrite, When};
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::command::{cli, done, refused};
 use outrider_tests::coordinator_loss::copy_folder;
 use outrider_tests::fabric::MIB;
@@ -47,12 +49,12 @@ fn start(fabric: &Fabric, command: &str) -> String {
     done(fabric, &words(command))["jobs"][0]["job_id"].as_str().expect("a job").to_owned()
 }
 
-async fn run(fabric: &Fabric, command: &str) -> rpc::Job {
+async fn run(fabric: &Fabric, command: &str) -> api::Job {
     fabric.operator.done(&start(fabric, &format!("{command} --wait"))).await
 }
 
 /// Runs exactly the command that the job shows.
-async fn undo(fabric: &Fabric, job: &rpc::Job) -> rpc::Job {
+async fn undo(fabric: &Fabric, job: &api::Job) -> api::Job {
     let command = &job.way_back.as_ref().expect("a way back").command;
 
     run(fabric, command.strip_prefix("outrider ").expect("a command")).await
@@ -65,7 +67,11 @@ fn ways_back(fabric: &Fabric) -> Vec<Value> {
 }
 
 /// The way back of a recovery from an attack has the attack's data, too.
-pub(crate) fn assert_marks_with_ways_back(fabric: &Fabric, answer: &Value, encrypted: &rpc::Point) {
+pub(crate) fn assert_marks_with_ways_back(
+    fabric: &Fabric,
+    answer: &Value,
+    encrypted: &api::RecoveryPoint,
+) {
     let mut expected = vec![Value::from(encrypted.point_id.as_str())];
     expected.extend(ways_back(fabric).iter().map(|point| point["point_id"].clone()));
     expected.sort_by_key(Value::to_string);
@@ -166,7 +172,7 @@ async fn a_vm_of_another_workload_comes_back_after_it_was_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_way_back_is_no_backup_and_goes_after_the_delete_delay_unless_it_is_held() {
     let (fabric, point) = backed_up_vm_in(quick("2s")).await;
-    fabric.operator.group("all", &[VM], rpc::Policy::default()).await;
+    fabric.operator.group("all", &[VM], PolicyChanges::default()).await;
     let protected_ms = fabric.operator.vm(VM).await.expect("listed").last_point_unix_ms;
 
     // As much incompressible data as an attack writes.
@@ -233,7 +239,7 @@ async fn a_rollback_without_a_way_back_is_refused_while_the_vm_runs_and_a_replac
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_room_for_the_checkpoint_of_a_running_guest_the_halted_vm_is_stored() {
     let (fabric, _) = backed_up_vm().await;
-    let policy = rpc::Policy { checkpoint_space: 1 << 50, ..rpc::Policy::default() };
+    let policy = PolicyChanges { checkpoint_space: Some(1 << 50), ..PolicyChanges::default() };
     fabric.operator.group("gold", &[VM], policy).await;
 
     for (seed, overwrite) in (2..).zip(["rollback", "restore --overwrite"]) {
@@ -266,14 +272,13 @@ async fn the_plan_says_what_is_stored_and_discard_stores_nothing() {
         assert_eq!(ways_back(&fabric), [Value::Null; 0]);
     }
 
-    let request = rpc::RestoreRequest {
+    let request = api::RollbackRequest {
         vm: VM.into(),
-        rollback: true,
         discard: true,
         keep_replaced: true,
-        ..rpc::RestoreRequest::default()
+        ..api::RollbackRequest::default()
     };
-    let refusal = fabric.operator.restore(request).await.expect_err("a contradiction");
+    let refusal = fabric.operator.roll_back(request).await.expect_err("a contradiction");
     assert!(refusal.message().contains("choose one"), "{refusal}");
     refused(&fabric, &["restore", "--vm", VM, "--discard"], "--discard needs --overwrite");
 }
@@ -334,7 +339,7 @@ async fn a_way_back_stays_one_when_only_its_root_record_is_left() {
 async fn an_encryption_that_only_a_way_back_has_stored_is_noticed_once_it_is_back_on_the_disks() {
     let fabric = Fabric::start(Plan::default()).await;
     fabric.vm(VM, "alpha", 40 * MIB).await;
-    fabric.operator.group("gold", &[VM], rpc::Policy::default()).await;
+    fabric.operator.group("gold", &[VM], PolicyChanges::default()).await;
     fabric.operator.backed_up(VM, BackupKind::Full).await;
     encrypt(&fabric, VM, 20 * MIB).await;
 
@@ -383,7 +388,7 @@ async fn the_rollback_of_a_group_is_undone_with_one_command() {
         fabric.write(name, MIB, 7).await;
         discarded.push(content_after_restart(&fabric, name).await);
     }
-    fabric.operator.group("gold", &names, rpc::Policy::default()).await;
+    fabric.operator.group("gold", &names, PolicyChanges::default()).await;
     done(&fabric, &words("rollback --group gold --power-on --wait"));
 
     let option = |point: &Value| format!("--point={}", point["point_id"].as_str().expect("an id"));

@@ -1,6 +1,7 @@
 //! A host was compromised: what it could have forged is marked, and no later backup builds on it.
 
-use outrider_proto::rpc::{BackupKind, Point, Policy};
+use outrider_api::{BackupKind, RecoveryPoint};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
 
@@ -10,11 +11,12 @@ async fn later_backups_share_nothing_with_a_distrusted_host_and_its_points_are_s
     let (kit, operator) = (fabric.recovery_kit().await, &fabric.operator);
     let cli = |args: &[&str]| tokio::task::block_in_place(|| operator.cli(args));
     let distrust = |host, since, last| cli(&["host", "distrust", host, "--since", since, last]);
-    let suspicion =
-        async |point: &Point| operator.point(&point.vm_name, &point.point_id).await.suspicion;
+    let suspicion = async |point: &RecoveryPoint| {
+        operator.point(&point.vm_name, &point.point_id).await.suspicion
+    };
     fabric.vm("near", "alpha", 8 * MIB).await;
     fabric.vm("far", "beta", 8 * MIB).await;
-    operator.group("all", &["near", "far"], Policy::default()).await;
+    operator.group("all", &["near", "far"], PolicyChanges::default()).await;
     let before = operator.backed_up("near", BackupKind::Full).await;
     let since = jiff::Timestamp::now().to_string();
     let near = operator.backed_up("near", BackupKind::Incremental).await;
@@ -64,7 +66,7 @@ async fn later_backups_share_nothing_with_a_distrusted_host_and_its_points_are_s
 
     let fresh = operator.backed_up("far", BackupKind::Incremental).await;
     let stats = fresh.stats.expect("measured");
-    assert!(fresh.kind() == BackupKind::Full && fresh.suspicion.is_empty(), "{fresh:?}");
+    assert!(fresh.kind == "full" && fresh.suspicion.is_empty(), "{fresh:?}");
     assert!(stats.known_bytes == 0 && stats.sent_bytes > MIB, "nothing is shared: {stats:?}");
 
     // Repeated with an earlier time, it needs no further keys.

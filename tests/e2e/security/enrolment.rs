@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 
+use outrider_api::BackupKind;
 use outrider_lab::{GateSpec, WaitFor};
 use outrider_process::identity::ca::FabricCa;
 use outrider_process::identity::token::JoinToken;
@@ -10,7 +11,6 @@ use outrider_process::identity::{Identity, TemporaryIdentity, unix_now};
 use outrider_proto::error_code::{NAME_IN_USE, NO_ENROLMENT, TOKEN_REFUSED};
 use outrider_proto::ids::FabricId;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::BackupKind;
 use outrider_proto::time::DAY;
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::{Outcome, run};

@@ -1,7 +1,8 @@
 //! A group can have encryption keys of its own: it shares no stored data, and all its recovery
 //! points open, also after the loss of all coordinators.
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan};
 
@@ -25,15 +26,15 @@ async fn a_group_with_keys_of_its_own_stores_everything_again_and_all_its_points
     let edited = cli(&["group", "edit", "staff", "--own-keys", "--json"]);
     assert_eq!(edited["group"]["own_keys"], true, "{edited}");
     let first = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
-    assert_eq!(first.kind(), BackupKind::Full, "other keys encrypt the base: {first:?}");
+    assert_eq!(first.kind, "full", "other keys encrypt the base: {first:?}");
     assert!(first.reasons.iter().any(|why| why.contains("other encryption keys")), "{first:?}");
-    let sent = |point: &outrider_proto::rpc::Point| point.stats.expect("measured").sent_bytes;
+    let sent = |point: &api::RecoveryPoint| point.stats.expect("measured").sent_bytes;
     assert!(sent(&first) * 10 > sent(&shared) * 9, "nothing is shared: {first:?}");
 
     fabric.write(VM, 2 * MIB, 5).await;
     cli(&["group", "edit", "staff", "--own-keys", "--remarks", "same keys", "--json"]);
     let next = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
-    assert_eq!(next.kind(), BackupKind::Incremental, "the keys stay: {next:?}");
+    assert_eq!(next.kind, "incremental", "the keys stay: {next:?}");
     for point in [&shared, &first, &next] {
         fabric.assert_restores_exactly(point, "beta").await;
     }

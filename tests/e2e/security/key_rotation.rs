@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_api::{BackupKind, RecoveryPoint};
 use outrider_process::secret::kit::RecoveryKit;
-use outrider_proto::rpc::{BackupKind, Point};
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::coordinator_loss::copy_folder;
 use outrider_tests::fabric::MIB;
@@ -81,13 +81,13 @@ fn rotations(fabric: &Fabric) -> usize {
     done(fabric, &["key", "show"])["keys"].as_array().expect("keys").len() - 1
 }
 
-async fn next_point(fabric: &Fabric, seed: u64) -> Point {
+async fn next_point(fabric: &Fabric, seed: u64) -> RecoveryPoint {
     fabric.write("erp", MIB, seed).await;
     fabric.operator.backed_up("erp", BackupKind::Incremental).await
 }
 
 /// Whether a kit opens a point, on the storage nodes or in the folder that `from` names.
-fn opens(fabric: &Fabric, kit: &Path, point: &Point, from: &[&str]) -> bool {
+fn opens(fabric: &Fabric, kit: &Path, point: &RecoveryPoint, from: &[&str]) -> bool {
     let to = tempfile::tempdir().expect("a folder");
     let export = ["export", "--offline", "--kit", text(kit), "--point", &point.point_id, "--to"];
     let outcome = cli(fabric, &[&export[..], &[text(to.path())], from].concat());
@@ -101,14 +101,14 @@ fn opens(fabric: &Fabric, kit: &Path, point: &Point, from: &[&str]) -> bool {
 async fn the_new_kit_opens_everything_and_an_old_one_only_what_was_stored_before() {
     let (mut fabric, first) = start(1).await;
     let folder = fabric.dir().join("usb");
-    let copy = |fabric: &Fabric, point: &Point| {
+    let copy = |fabric: &Fabric, point: &RecoveryPoint| {
         done(fabric, &["point", "copy", "--point", &point.point_id, "--to", text(&folder)]);
     };
     let before = shared_point(&fabric, "erp").await;
     copy(&fabric, &before);
     let second = rotate(&fabric, &first, "second.txt");
     let after = next_point(&fabric, 2).await;
-    assert_eq!(after.kind(), BackupKind::Incremental, "nothing is stored again");
+    assert_eq!(after.kind, "incremental", "nothing is stored again");
     copy(&fabric, &after);
     for from in [&[][..], &["--from", text(&folder)]] {
         let opened = |kit| [&before, &after].map(|point| opens(&fabric, kit, point, from));

@@ -1,7 +1,7 @@
 //! The way back after a cluster has changed: a moved VM, a lost node, and new hardware.
 
+use outrider_api::BackupKind;
 use outrider_lab::{CreateVm, DiskSource, GuestWrite, MigrationKind, NicSetup, VmSetup};
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::cli;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};

@@ -1,6 +1,6 @@
 //! Lists and plans name each disk that a switch leaves behind, and no switch loses its data.
 
-use outrider_proto::rpc::Point;
+use outrider_api::RecoveryPoint;
 use outrider_tests::command::done;
 use outrider_tests::{Fabric, eventually};
 
@@ -8,7 +8,7 @@ use super::switches::empty;
 use super::{Sites, reaches, refuses, run};
 
 /// Returns the standby's recovery point, which still has the disk.
-async fn exclude_second_disk(sites: &Sites) -> Point {
+async fn exclude_second_disk(sites: &Sites) -> RecoveryPoint {
     sites.fabric.lab.add_disk("web", empty(2)).await.expect("added");
     run(&sites.fabric, "standby enable gold --to-host dr1");
     let point = sites.assert_follows(1).await;

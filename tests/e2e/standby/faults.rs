@@ -1,8 +1,8 @@
 //! Whatever happens to a standby or its VM, it stays usable or raises an alarm.
 
+use outrider_api::BackupKind;
 use outrider_disk::{DiskFormat, DiskKind, DiskWriter, NewDisk};
 use outrider_lab::{DiskSource, Fault, FaultKind, GuestWrite, HostSetup, MigrationKind};
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::{cli, text};
 use outrider_tests::eventually;
 use outrider_tests::fabric::MIB;

@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_lab::VmState;
 use outrider_tests::operator::{self, Outcome};
 use outrider_tests::process::Process;
@@ -100,7 +101,7 @@ impl Sites {
     }
 
     /// What the original holds after it has written, and is backed up while it is off.
-    async fn original_writes(&self, seed: u64) -> (outrider_proto::rpc::Point, Vec<u8>) {
+    async fn original_writes(&self, seed: u64) -> (api::RecoveryPoint, Vec<u8>) {
         let point = self.back_up(seed).await;
         self.fabric.lab.stop_vm("web").await.expect("stopped");
         (point, content(&self.fabric.seen("web").await))

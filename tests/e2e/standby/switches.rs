@@ -1,10 +1,10 @@
 //! A switch of sides is planned, changes only data, and leaves a side running when it fails.
 
+use outrider_api::{BackupKind, RecoveryPoint};
 use outrider_lab::{
     DiskSource, Fault, FaultKind, GuestWrite, HoldSpec, HostSetup, LabControl, MigrationKind,
     NicSetup, VmSetup, VmState, WaitFor, When,
 };
-use outrider_proto::rpc::{BackupKind, Point};
 use outrider_tests::command::{cli, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
@@ -399,7 +399,7 @@ async fn an_undo_without_a_failover_does_not_claim_to_have_started_the_vm() {
     assert!(result.contains("was running already"), "{result}");
 }
 
-pub(super) async fn encrypt(fabric: &Fabric) -> Point {
+pub(super) async fn encrypt(fabric: &Fabric) -> RecoveryPoint {
     fabric.lab.resize_disk("web", 0, 32 * MIB).await.expect("resized");
     let noise = GuestWrite { incompressible: true, ..GuestWrite::at("web", 0, 0, 32 * MIB, 9) };
     fabric.lab.guest_write(noise).await.expect("written");

@@ -1,7 +1,7 @@
 //! A workload outlives its instances.
 
+use outrider_api::BackupKind;
 use outrider_lab::DiskSource;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::text;
 use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::Value;

@@ -1,7 +1,8 @@
 //! Full storage nodes: jobs wait and say why, restores work, and everything resumes by itself.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::GuestWrite;
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::binary::Program;
 use outrider_tests::command::{cli, done};
 use outrider_tests::fabric::MIB;
@@ -18,7 +19,7 @@ async fn rewrite(fabric: &Fabric, bytes: u64, seed: u64) {
 }
 
 /// Two points of 12 MiB each that share nothing.
-async fn two_points(fabric: &Fabric) -> [rpc::Point; 2] {
+async fn two_points(fabric: &Fabric) -> [api::RecoveryPoint; 2] {
     fabric.vm(VM, "alpha", 24 * MIB).await;
     let first = fabric.operator.backed_up(VM, BackupKind::Full).await;
     rewrite(fabric, 12 * MIB, 2).await;
@@ -26,10 +27,10 @@ async fn two_points(fabric: &Fabric) -> [rpc::Point; 2] {
 }
 
 /// Waits for the state of a node, and returns what it reports.
-async fn node_is(fabric: &Fabric, name: &str, state: &str) -> rpc::StorageNodeStatus {
+async fn node_is(fabric: &Fabric, name: &str, state: &str) -> api::StorageNodeStatus {
     eventually(&format!("{name} is {state}"), async || {
         let nodes = fabric.operator.status().await.map_err(|e| e.to_string())?.storage;
-        let node = nodes.iter().find(|node| node.node.as_ref().is_some_and(|n| n.name == name));
+        let node = nodes.iter().find(|node| node.name == name);
         node.filter(|node| node.state == state).cloned().ok_or_else(|| format!("{nodes:?}"))
     })
     .await
@@ -257,8 +258,7 @@ async fn a_running_node_whose_sync_runs_out_of_space_reopens_and_the_backup_comp
     fabric.settled().await;
     fabric.vm(VM, "alpha", 8 * MIB).await;
     let first = fabric.operator.backed_up(VM, BackupKind::Full).await;
-    let incarnation =
-        async || node_is(&fabric, "s1", "serving").await.node.expect("a node").incarnation;
+    let incarnation = async || node_is(&fabric, "s1", "serving").await.incarnation;
     for seed in 2..4 {
         let before = incarnation().await;
         rewrite(&fabric, 2 * MIB, seed).await;

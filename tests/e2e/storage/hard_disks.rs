@@ -1,8 +1,8 @@
 //! Storage nodes on hard disks: read-ahead, defragmentation, and the index on another disk.
 
+use outrider_api::BackupKind;
 use outrider_format::segment::SegmentKind;
 use outrider_lab::GuestWrite;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::command::done;
 use outrider_tests::corruption::{corrupt_data, segments};
 use outrider_tests::fabric::MIB;

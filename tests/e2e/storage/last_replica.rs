@@ -4,9 +4,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{Comparison, GuestWrite};
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::binary::{Program, libfaketime};
 use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
@@ -74,11 +75,11 @@ fn replicas(fabric: &Fabric) -> Vec<String> {
         .expect("names")
 }
 
-fn copies(fabric: &Fabric, point: &rpc::Point) -> Value {
+fn copies(fabric: &Fabric, point: &api::RecoveryPoint) -> Value {
     done(fabric, &["point", "show", &point.point_id])["point"]["copies"].clone()
 }
 
-async fn exports_offline(fabric: &Fabric, kit: &Path, point: &rpc::Point) {
+async fn exports_offline(fabric: &Fabric, kit: &Path, point: &api::RecoveryPoint) {
     let to = fabric.dir().join("offline");
     let (kit, to) = (kit.to_str().expect("UTF-8"), to.to_str().expect("UTF-8"));
     let export = ["export", "--offline", "--kit", kit, "--point", &point.point_id, "--to", to];
@@ -104,7 +105,7 @@ async fn moves_wait_for(fabric: &Fabric, name: &str) {
 }
 
 /// Lets the node with the last replicas return, and checks that the fabric heals.
-async fn heals_with(fabric: &mut Fabric, name: &str, point: &rpc::Point) {
+async fn heals_with(fabric: &mut Fabric, name: &str, point: &api::RecoveryPoint) {
     restart(fabric, name).await;
     settled(fabric).await;
     done(fabric, &["storage", "gc", "run", "--wait"]);
@@ -172,7 +173,7 @@ async fn a_drain_does_not_take_a_disk_that_was_set_back_for_a_copy() {
 
 /// Drains `s1` into `s2`, then resets both disks to their state before the drain. `s1` stays
 /// stopped, because `s2` would repair itself from it.
-async fn drain_s1_and_reset_both(fabric: &mut Fabric, point: &rpc::Point) {
+async fn drain_s1_and_reset_both(fabric: &mut Fabric, point: &api::RecoveryPoint) {
     for (place, name) in ["s1", "s2"].into_iter().enumerate() {
         fabric.snapshot_storage(place);
         restart(fabric, name).await;
@@ -286,7 +287,7 @@ async fn one_copy_restores_a_point_that_is_newer_than_the_state_backup() {
     fabric.coordinators[0].restart();
     eventually("the host and the last storage node are back", async || {
         let status = fabric.operator.status().await.map_err(|e| e.to_string())?;
-        let online = status.storage.iter().any(|s| s.node.as_ref().is_some_and(|n| n.online));
+        let online = status.storage.iter().any(|s| s.online);
         if status.hosts_up == 1 && online { Ok(()) } else { Err(format!("{status:?}")) }
     })
     .await;
@@ -378,9 +379,8 @@ async fn a_node_that_is_emptied_after_its_clock_was_ahead_rejoins_and_catches_up
     let serves_above = async |fabric: &Fabric, floor: u64| {
         eventually("s1 serves in a higher incarnation", async || {
             let nodes = fabric.operator.status().await.map_err(|e| e.to_string())?.storage;
-            let serving = nodes.iter().filter(|status| status.state == "serving");
-            let mut described = serving.filter_map(|status| status.node.as_ref());
-            let found = described.find(|node| node.name == "s1" && node.incarnation > floor);
+            let mut serving = nodes.iter().filter(|status| status.state == "serving");
+            let found = serving.find(|node| node.name == "s1" && node.incarnation > floor);
             found.map(|node| node.incarnation).ok_or_else(|| format!("{nodes:?}"))
         })
         .await

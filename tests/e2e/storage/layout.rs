@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{GateSpec, WaitFor};
 use outrider_proto::ids::ChunkId;
 use outrider_proto::layout::pg_of;
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::binary::Program;
 use outrider_tests::command::{cli, done, refused};
 use outrider_tests::fabric::MIB;
@@ -56,7 +57,7 @@ async fn copies_are_right(fabric: &Fabric, dead: &[&str]) {
 }
 
 /// Kills each node in turn, and checks that restores work without it.
-async fn any_node_may_go(fabric: &mut Fabric, point: &rpc::Point, dead: &[&str]) {
+async fn any_node_may_go(fabric: &mut Fabric, point: &api::RecoveryPoint, dead: &[&str]) {
     for place in 0..fabric.storage.len() {
         if dead.contains(&fabric.storage[place].name()) {
             continue;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api::BackupKind;
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, corruption, eventually};

@@ -1,9 +1,10 @@
 //! Promise 1 under losses of storage nodes, of the leader and of bytes on disk: a recovery point
 //! that was reported complete stays restorable.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_format::segment::SegmentKind;
 use outrider_lab::{GateSpec, WaitFor};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::cli;
 use outrider_tests::corruption;
 use outrider_tests::fabric::MIB;
@@ -138,7 +139,7 @@ async fn a_restore_waits_for_its_only_storage_node_and_writes_no_zeros_meanwhile
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
 
     fabric.storage[0].kill();
-    let request = rpc::RestoreRequest { zero_lost: true, ..copy_to(&point, "beta", "patient") };
+    let request = api::RestoreRequest { zero_lost: true, ..copy_to(&point, "beta", "patient") };
     let job = fabric.operator.restore(request).await.expect("the restore starts");
     eventually("the restore shows that it waits", async || {
         let shown = format!("{:?}", cli(&fabric, &["job", "show", &job.job_id]));
@@ -183,10 +184,10 @@ async fn lost_storage_nodes_and_corrupt_replicas_do_not_affect_a_restore() {
     fabric.storage[1].restart();
     fabric.storage[1].ready().await;
     let vms = fabric.lab.state().await.expect("the lab").vms.len();
-    let request = rpc::RestoreRequest {
+    let request = api::RestoreRequest {
         point_id: full.point_id.clone(),
         to_host: "alpha".to_owned(),
-        new_name: "from rot".to_owned(),
+        name: "from rot".to_owned(),
         ..Default::default()
     };
     let job = fabric.operator.restore(request).await.expect("the restore starts");

@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::GuestWrite;
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::{cli, done, text};
 use outrider_tests::corruption::{corrupt_data, corrupt_disk_chunks};
 use outrider_tests::fabric::MIB;
@@ -17,7 +18,7 @@ use crate::retention::lifecycle::{collected, quick};
 const VM: &str = "ledger";
 const CHUNKS: u64 = 8;
 
-async fn changed(fabric: &Fabric, day: u64) -> rpc::Point {
+async fn changed(fabric: &Fabric, day: u64) -> api::RecoveryPoint {
     for chunk in 0..CHUNKS {
         let write = GuestWrite::at(VM, 0, chunk * MIB / 4 + day * 4096, 512, 100 + day);
         fabric.lab.guest_write(write).await.unwrap();
@@ -26,7 +27,7 @@ async fn changed(fabric: &Fabric, day: u64) -> rpc::Point {
 }
 
 /// The point of the third day, whose bases no other point keeps.
-async fn only_patched_point(fabric: &Fabric) -> rpc::Point {
+async fn only_patched_point(fabric: &Fabric) -> api::RecoveryPoint {
     let mut older = vec![backed_up(fabric, 4 * MIB).await];
     fabric.lab.guest_write(GuestWrite::at(VM, 0, 0, 4 * MIB, 77)).await.unwrap();
     older.push(fabric.operator.backed_up(VM, BackupKind::Incremental).await);
@@ -91,7 +92,7 @@ async fn a_lost_base_is_replaced_by_the_whole_chunk_of_the_next_backup() {
     }
 }
 
-async fn until_intact(fabric: &Fabric, point: &rpc::Point) {
+async fn until_intact(fabric: &Fabric, point: &api::RecoveryPoint) {
     eventually("the point is intact again", async || {
         let now = fabric.operator.point(VM, &point.point_id).await;
         if now.damage.is_empty() { Ok(()) } else { Err(now.damage) }

@@ -3,8 +3,8 @@
 
 use std::process::Command;
 
+use outrider_api::{BackupKind, RecoveryPoint};
 use outrider_format::segment::SegmentKind;
-use outrider_proto::rpc::{BackupKind, Point};
 use outrider_tests::corruption::{corrupt, corrupt_data, corrupt_disk_chunks, intact_records};
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -21,15 +21,15 @@ fn two(settings: &str) -> Plan {
     }
 }
 
-async fn damaged(fabric: &Fabric, point: &Point) {
+async fn damaged(fabric: &Fabric, point: &RecoveryPoint) {
     eventually("the recovery point is shown as damaged", async || {
         let now = fabric.operator.point(VM, &point.point_id).await;
-        if now.missing_places > 0 { Ok(()) } else { Err(format!("{now:?}")) }
+        if now.damage.is_empty() { Err(format!("{now:?}")) } else { Ok(()) }
     })
     .await;
 }
 
-async fn whole(fabric: &Fabric, point: &Point) {
+async fn whole(fabric: &Fabric, point: &RecoveryPoint) {
     eventually("the recovery point is intact again", async || {
         let now = fabric.operator.point(VM, &point.point_id).await;
         if now.damage.is_empty() { Ok(()) } else { Err(format!("{now:?}")) }
@@ -76,7 +76,7 @@ async fn data_corrupt_on_all_nodes_is_reported_and_the_next_backup_stores_it_aga
     assert_eq!(verify.code, Some(1), "{verify:?}");
     assert_eq!(verify.json()["damaged_points"][0]["point_id"], full.point_id.as_str());
     let point = fabric.operator.point(VM, &full.point_id).await;
-    assert!(point.missing_places > 0 && point.remedy.contains("outrider backup run"), "{point:?}");
+    assert!(!point.damage.is_empty() && point.remedy.contains("outrider backup run"), "{point:?}");
     let list = fabric.operator.cli(&["point", "list"]).stdout;
     assert!(list.contains("DAMAGED"), "{list}");
     let vm = fabric.operator.vm(VM).await.expect("known");
@@ -86,7 +86,7 @@ async fn data_corrupt_on_all_nodes_is_reported_and_the_next_backup_stores_it_aga
 
     // The VM's disk has not changed, so only the lost data causes reads.
     let next = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
-    assert_eq!(next.kind(), BackupKind::Incremental, "{next:?}");
+    assert_eq!(next.kind, "incremental", "{next:?}");
     for point in [&full, &next] {
         whole(&fabric, point).await;
         fabric.assert_restores_exactly(point, "beta").await;

@@ -1,7 +1,8 @@
 //! Promise 15 with real processes: a storage node that stays sick stops no work, and is named.
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_harness::sick_disk::{SickDisk, Sickness};
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_tests::command::done;
 use outrider_tests::corruption;
 use outrider_tests::fabric::MIB;
@@ -9,7 +10,7 @@ use outrider_tests::{Fabric, Plan, eventually};
 
 const VM: &str = "ledger";
 
-async fn storage_alarms(fabric: &Fabric, count: usize) -> Vec<rpc::Alarm> {
+async fn storage_alarms(fabric: &Fabric, count: usize) -> Vec<api::Alarm> {
     eventually(&format!("storage has {count} alarms"), async || {
         let mut alarms = fabric.operator.status().await.map_err(|e| e.to_string())?.alarm_list;
         alarms.retain(|alarm| alarm.code.starts_with("storage-"));

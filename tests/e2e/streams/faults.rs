@@ -3,7 +3,8 @@
 use std::io::Write;
 use std::process::{Child, Stdio};
 
-use outrider_proto::rpc::Job;
+use api::Job;
+use outrider_api as api;
 use outrider_tests::{Plan, eventually};
 
 use super::Site;

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_api::BackupKind;
 use outrider_process::identity::Identity;
 use outrider_process::net::leader::LeaderClient;
+use outrider_proto::rpc;
 use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_proto::rpc::streams_client::StreamsClient;
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_repository::OpenPoint;
 use outrider_tests::Plan;
 use outrider_tests::command::refused;
@@ -74,12 +75,14 @@ async fn a_guest_reads_only_its_own_points_and_deletes_none() {
     assert_ne!(point.sealer.chunk_id(b"content"), theirs.sealer.chunk_id(b"content"));
 
     let mut agent = AgentClient::new(channel);
-    let ask = rpc::AskRequest { job_id: own.job_id, vm: foreign.vm.clone(), ..Default::default() };
+    let foreign_key = rpc::VmKey::from(&foreign.vm_key().expect("a VM"));
+    let ask =
+        rpc::AskRequest { job_id: own.job_id, vm: Some(foreign_key.clone()), ..Default::default() };
     assert!(agent.ask(ask).await.expect_err("denied").message().contains("was ever given"));
     let hello = rpc::Hello {
         host: GUEST.into(),
         version: env!("CARGO_PKG_VERSION").into(),
-        realm: foreign.vm.expect("a VM").realm,
+        realm: foreign_key.realm,
         capabilities: Some(rpc::Capabilities::default()),
         ..Default::default()
     };

@@ -1,6 +1,6 @@
 //! Each kind of workload is offered what works for it, and owes only that.
 
-use outrider_proto::rpc;
+use outrider_api as api;
 use outrider_tests::browser::{self, Browser};
 use outrider_tests::command::done;
 use outrider_tests::{Plan, eventually};
@@ -60,7 +60,7 @@ async fn a_group_of_mixed_kinds_runs_is_tested_and_meets_its_objective() {
     })
     .await;
     let jobs = fabric.operator.jobs("later").await;
-    let has_read_all = |job: &rpc::Job| job.stats.is_some_and(|stats| stats.read_bytes == 5);
+    let has_read_all = |job: &api::Job| job.stats.is_some_and(|stats| stats.read_bytes == 5);
     assert!(jobs.len() == 2 && jobs.iter().all(has_read_all), "{jobs:?}");
 
     site.agent.kill();

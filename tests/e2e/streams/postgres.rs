@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api::BackupKind;
 use outrider_tests::browser::{self, Browser};
 use outrider_tests::command::{done, refused};
 use outrider_tests::{Plan, eventually};

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use outrider_api as api;
+use outrider_client::Operator;
 use outrider_process::identity::Identity;
 use outrider_process::net::leader::LeaderClient;
 use outrider_proto::frame::Space;
@@ -15,7 +17,6 @@ use outrider_proto::role::Role;
 use outrider_proto::rpc::agent_client::AgentClient;
 use outrider_proto::rpc::agent_down::What;
 use outrider_proto::rpc::job_lease::Work;
-use outrider_proto::rpc::operator_client::OperatorClient;
 use outrider_proto::rpc::storage_registry_client::StorageRegistryClient;
 use outrider_proto::rpc::{self, agent_up, storage_up};
 use tokio::sync::mpsc;
@@ -43,7 +44,7 @@ pub(super) struct SiteClients {
     storage: Arc<Identity>,
     as_storage: LeaderClient,
     as_host: LeaderClient,
-    as_operator: LeaderClient,
+    as_operator: Operator,
 }
 
 impl SiteClients {
@@ -56,7 +57,11 @@ impl SiteClients {
             vm,
             as_storage: client(&storage),
             as_host: client(&Arc::new(site.identity(Role::Node, HOST))),
-            as_operator: client(&Arc::new(site.identity(Role::Operator, "backup"))),
+            as_operator: Operator::new(
+                members.to_vec(),
+                Arc::new(site.identity(Role::Operator, "backup")),
+                LEADER_TIMEOUT,
+            ),
             storage,
         }
     }
@@ -67,10 +72,8 @@ impl SiteClients {
         let asking = async {
             loop {
                 // The request fails while a backup runs, and before the VM is registered.
-                let run = rpc::RunBackupRequest { vm: VM.to_owned(), ..Default::default() };
-                let ask =
-                    async |channel| OperatorClient::new(channel).run_backup(run.clone()).await;
-                let _ = self.as_operator.call(LEADER_TIMEOUT, ask).await;
+                let run = api::BackupRequest { vm: VM.to_owned(), ..Default::default() };
+                let _ = self.as_operator.run_backup(run).await;
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         };

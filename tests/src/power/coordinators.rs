@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use outrider_process::net::leader::LeaderClient;
+use outrider_api as api;
+use outrider_client::Operator;
 use outrider_proto::ids::{PointId, VmGuid};
 use outrider_proto::role::Role;
-use outrider_proto::rpc;
-use outrider_proto::rpc::operator_client::OperatorClient;
+use outrider_settings::group::GroupSettings;
 use tonic::Status;
 
 use super::backups::SiteClients;
@@ -23,7 +23,7 @@ use crate::wait::DEADLINE;
 /// Number of operators that make changes at the same time.
 const OPERATORS: usize = 8;
 /// Interval of the groups' schedules in milliseconds; so long that no backup ever runs.
-const ENDLESS_INTERVAL_MS: u64 = 1 << 40;
+const ENDLESS_INTERVAL_MS: u64 = 3000 * outrider_proto::time::DAY_MS;
 
 /// Coordinators of one fabric.
 #[derive(Debug, Clone)]
@@ -62,8 +62,9 @@ impl Coordinators {
         Self { members, changes, backups, vm: VmGuid::random() }
     }
 
-    fn client(&self, site: &Site) -> LeaderClient {
-        LeaderClient::new(self.addresses(), Arc::new(site.identity(Role::Operator, "op")))
+    fn client(&self, site: &Site) -> Operator {
+        let identity = Arc::new(site.identity(Role::Operator, "op"));
+        Operator::new(self.addresses(), identity, LEADER_TIMEOUT)
     }
 
     fn addresses(&self) -> Vec<String> {
@@ -75,18 +76,18 @@ impl Coordinators {
 const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The leader's view of the fabric. Waits until there is a leader.
-async fn led(leader: &LeaderClient, timeout: Duration) -> Result<rpc::StatusReply, Status> {
+async fn led(leader: &Operator, timeout: Duration) -> Result<api::FabricStatus, Status> {
     let until = Instant::now() + timeout;
-    // Every member answers this call, so the client has to pass over those that do not lead.
-    let ask = async |channel| {
-        let reply = OperatorClient::new(channel).status(rpc::StatusRequest {}).await?.into_inner();
+    // Every member answers this call, also one that does not lead.
+    let ask = async || {
+        let reply = leader.status().await?;
         match reply.stale || reply.leader_id == 0 {
             true => Err(Status::unavailable(format!("it does not lead: {:?}", reply.members))),
             false => Ok(reply),
         }
     };
     loop {
-        match leader.call(LEADER_TIMEOUT, ask).await {
+        match ask().await {
             Ok(reply) => return Ok(reply),
             Err(error) if Instant::now() > until => return Err(error),
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -146,27 +147,18 @@ impl Subject for Coordinators {
                     // Every second change edits the group that the previous one created.
                     let edit = number % 2 == 1;
                     let name = format!("{storm}-{operator}-{}", number - number % 2);
-                    let every_ms = ENDLESS_INTERVAL_MS + number;
-                    let policy = Some(rpc::Policy { every_ms, ..Default::default() });
-                    let done = leader
-                        .call(LEADER_TIMEOUT, async |channel| {
-                            let mut client = OperatorClient::new(channel);
-                            let (name, policy) = (name.clone(), policy.clone());
-                            if edit {
-                                let request = rpc::EditGroupRequest { group: name, policy };
-                                client.edit_group(request).await
-                            } else {
-                                let name_patterns = vec!["no-such-vm-*".to_owned()];
-                                let request = rpc::CreateGroupRequest {
-                                    name,
-                                    vms: Vec::new(),
-                                    name_patterns,
-                                    policy,
-                                };
-                                client.create_group(request).await
-                            }
-                        })
-                        .await;
+                    let every_ms = ENDLESS_INTERVAL_MS + number * 60_000;
+                    let settings = crate::operator::every(every_ms);
+                    let done = if edit {
+                        leader.call(api::group_calls::edit().of(&name), &settings).await
+                    } else {
+                        let settings = GroupSettings {
+                            name: Some(name.clone()),
+                            name_patterns: Some(vec!["no-such-vm-*".to_owned()]),
+                            ..settings
+                        };
+                        leader.call(api::group_calls::create(), &settings).await
+                    };
                     match done {
                         Ok(_) => log.acknowledged(Fact::Group { name, every_ms }),
                         Err(error) => println!("{name}: outcome unknown: {error}"),
@@ -187,23 +179,14 @@ impl Subject for Coordinators {
             Ok(seen) => seen,
             Err(error) => return vec![format!("there is no leader any more: {error}")],
         };
-        let ask = async |channel| {
-            OperatorClient::new(channel).list_groups(rpc::ListGroupsRequest {}).await
-        };
-        let groups = match leader.call(LEADER_TIMEOUT, ask).await {
-            Ok(reply) => reply.into_inner().groups,
+        let groups = match leader.groups().await {
+            Ok(groups) => groups,
             Err(error) => return vec![format!("groups cannot be listed: {error}")],
         };
-        let there: BTreeMap<&str, u64> = groups
-            .iter()
-            .map(|g| (g.name.as_str(), g.policy.as_ref().map_or(0, |p| p.every_ms)))
-            .collect();
-        let ask = async |channel| {
-            let all = rpc::ListPointsRequest::default();
-            OperatorClient::new(channel).list_points(all).await
-        };
-        let points = match leader.call(LEADER_TIMEOUT, ask).await {
-            Ok(reply) => reply.into_inner().points,
+        let there: BTreeMap<&str, u64> =
+            groups.iter().map(|g| (g.name.as_str(), g.policy.every_ms)).collect();
+        let points = match leader.points("").await {
+            Ok(points) => points,
             Err(error) => return vec![format!("points cannot be listed: {error}")],
         };
         let mut lost = Vec::new();

@@ -5,8 +5,9 @@ mod verify;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_lab::{DiskSource, Fault, GateSpec, GuestWrite, HoldSpec, MigrationKind, VmState};
-use outrider_proto::rpc::{self, BackupKind};
 
 use super::disks;
 use super::members::{Members, Outage, Outages};
@@ -153,7 +154,7 @@ impl LabSoak {
     }
 
     /// Waits for a job while other things go on. `None` if it takes too long.
-    async fn ended(&mut self, job: &str) -> Option<rpc::Job> {
+    async fn ended(&mut self, job: &str) -> Option<api::Job> {
         let until = Instant::now() + JOB_TIMEOUT;
         while Instant::now() < until {
             if let Ok(job) = self.fabric.operator.job(job).await
@@ -378,9 +379,9 @@ impl LabSoak {
         let (own, copy) = (name(vm), format!("copy of {}", point.point_id));
         let request = match itself {
             true => in_place(&point),
-            false => rpc::RestoreRequest {
+            false => api::RestoreRequest {
                 point_id: point.point_id.clone(),
-                new_name: copy.clone(),
+                name: copy.clone(),
                 ..Default::default()
             },
         };
@@ -404,7 +405,7 @@ fn chosen(vm: &VmState, which: u64) -> Option<uuid::Uuid> {
     made.get(which).map(|checkpoint| checkpoint.id)
 }
 
-fn result(job: Option<rpc::Job>) -> String {
+fn result(job: Option<api::Job>) -> String {
     match job {
         Some(job) => format!("{} {}", job.state, job.reason),
         None => "still runs".to_owned(),

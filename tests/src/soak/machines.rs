@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_qemulab::{Installation, Shape};
 
 use super::members::{Members, Outage, Outages, assert_no_panics};
@@ -74,7 +75,7 @@ impl QemuSoak {
         }
     }
 
-    async fn ended(&mut self, job: &str) -> Option<rpc::Job> {
+    async fn ended(&mut self, job: &str) -> Option<api::Job> {
         let until = Instant::now() + JOB_TIMEOUT;
         while Instant::now() < until {
             if let Ok(job) = self.fabric.operator.job(job).await
@@ -167,7 +168,7 @@ impl QemuSoak {
             guest.write(1, MIB).await.expect("it writes");
             let committed = guest.last_committed();
             let (point, truth) = self.fabric.backed_up_at_rest(&vm, BackupKind::Incremental).await;
-            assert_eq!(point.kind(), BackupKind::Incremental, "no fall-back: {point:?}");
+            assert_eq!(point.kind, "incremental", "no fall-back: {point:?}");
             self.fabric.assert_restores_exactly(&point, &truth, &host).await;
             self.fabric.assert_clean(&vm).await;
             let points = self.fabric.operator.points(&vm).await;

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
+use outrider_api::BackupKind;
 use outrider_lab::{CheckpointOnMigration, FaultKind, When};
-use outrider_proto::rpc::BackupKind;
 
 use crate::fabric::MIB;
 

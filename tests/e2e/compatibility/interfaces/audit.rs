@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use outrider_api::access::{AuditEntry, AuditQuery, audit_calls};
+use outrider_api::{AuditEntry, AuditQuery, audit_calls};
 use outrider_client::Operator;
 use outrider_process::identity::Identity;
 use outrider_proto::role::Role;

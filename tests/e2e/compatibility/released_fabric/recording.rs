@@ -3,8 +3,8 @@
 use std::fs::File;
 use std::path::Path;
 
+use outrider_api::BackupKind;
 use outrider_lab::{CreateVm, DiskSource, GuestWrite};
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, eventually};
 use serde_json::{Map, Value, json};

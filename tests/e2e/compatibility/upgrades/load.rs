@@ -1,8 +1,8 @@
 //! Backups that go on while members are replaced.
 
+use outrider_api::BackupKind;
 use outrider_lab::{GuestWrite, LabControl};
 use outrider_proto::role::Role;
-use outrider_proto::rpc::BackupKind;
 use outrider_tests::fabric::MIB;
 use outrider_tests::operator::Operator;
 use outrider_tests::{Fabric, eventually};

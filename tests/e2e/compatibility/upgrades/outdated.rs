@@ -3,7 +3,7 @@
 //!
 //! Here, `OUTRIDER_EARLIER` is the program of the last such release.
 
-use outrider_proto::rpc::{BackupKind, Point};
+use outrider_api::{BackupKind, RecoveryPoint};
 use outrider_tests::binary::Program;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually, http};
@@ -84,7 +84,7 @@ async fn three_coordinators_open_their_folders_after_they_are_upgraded_together(
     agreement::assert_snapshots_agree(&mut fabric).await;
 }
 
-async fn outdated_fabric(plan: Plan) -> (Fabric, Point) {
+async fn outdated_fabric(plan: Plan) -> (Fabric, RecoveryPoint) {
     let fabric = Fabric::start(plan).await;
     fabric.vm(VM, "alpha", 8 * MIB).await;
     let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
@@ -106,7 +106,7 @@ async fn assert_explains(address: std::net::SocketAddr, step: &str) {
 }
 
 /// The alarms end, the old point restores, and the next backup is incremental.
-async fn assert_goes_on(fabric: &Fabric, point: &Point) {
+async fn assert_goes_on(fabric: &Fabric, point: &RecoveryPoint) {
     fabric.settled().await;
     eventually("no member is outdated", async || {
         let alarms = fabric.operator.status().await.map_err(|e| e.to_string())?.alarm_list;

@@ -1,7 +1,7 @@
 //! Restores that the last release has begun survive an upgrade.
 
+use outrider_api::{BackupKind, RecoveryPoint, RestoreRequest};
 use outrider_lab::{DiskSource, GuestWrite, HoldSpec, WaitFor, When};
-use outrider_proto::rpc::{BackupKind, Point, RestoreRequest};
 use outrider_tests::binary::Program;
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{copy_to, files_of_restores, in_place, planned};
@@ -99,7 +99,7 @@ async fn upgrade_during_overwrite(fabric: &mut Fabric, method: &str) {
 }
 
 /// Starts a restore on `beta` that needs minutes, and returns its job once it has a disk file.
-async fn slow_restore(fabric: &Fabric, point: &Point, name: &str) -> String {
+async fn slow_restore(fabric: &Fabric, point: &RecoveryPoint, name: &str) -> String {
     let count_disks = || {
         let files = files_of_restores(fabric);
         files.iter().filter(|file| file.extension().is_some_and(|kind| kind == "vhdx")).count()
@@ -121,7 +121,7 @@ fn limit_restores(fabric: &Fabric, rate: &str) {
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
 }
 
-async fn assert_restored(fabric: &Fabric, job_id: &str, name: &str, point: &Point) {
+async fn assert_restored(fabric: &Fabric, job_id: &str, name: &str, point: &RecoveryPoint) {
     let job = fabric.operator.ended(job_id).await;
     assert!(job.state.starts_with("completed") && job.error_code.is_empty(), "{job:?}");
 

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_tests::command::{cli, done};
 use outrider_tests::eventually;
 use outrider_tests::fabric::MIB;
@@ -19,7 +20,7 @@ const VM: &str = "web";
 /// The agent is down, and the disk is hidden with its old data.
 struct CommittedRollback {
     host: SimulatedHost,
-    point: rpc::Point,
+    point: api::RecoveryPoint,
     job_id: String,
 }
 
@@ -30,10 +31,9 @@ impl CommittedRollback {
         Self::of(host, point).await
     }
 
-    async fn of(mut host: SimulatedHost, point: rpc::Point) -> Self {
+    async fn of(mut host: SimulatedHost, point: api::RecoveryPoint) -> Self {
         let mut breakpoints = Breakpoints::set(host.fabric.dir());
-        let request = SweptJob::Rollback.request(&point);
-        let job_id = host.fabric.operator.restore(request).await.expect("it starts").job_id;
+        let job_id = SweptJob::Rollback.start(&host.fabric.operator, &point).await.job_id;
 
         // The agent stops before it renames the new record into place.
         let step = breakpoints.until("committed").await;
@@ -65,7 +65,7 @@ impl CommittedRollback {
         assert!(job.state == "failed" && job.reason.contains("--overwrite"), "{job:?}");
     }
 
-    async fn assert_completes(mut self) -> rpc::Job {
+    async fn assert_completes(mut self) -> api::Job {
         self.host.fabric.agent(HOST).restart();
 
         let job = self.host.fabric.operator.done(&self.job_id).await;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use outrider_api::BackupKind;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{BackupKind, Policy};
+use outrider_settings::policy::PolicyChanges;
 use outrider_tests::fabric::MIB;
 use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
@@ -74,8 +75,12 @@ impl HookedVm {
     }
 }
 
-fn policy(before: &str) -> Policy {
-    Policy { before_command: before.into(), after_command: "log".into(), ..Policy::default() }
+fn policy(before: &str) -> PolicyChanges {
+    PolicyChanges {
+        before_command: Some(before.into()),
+        after_command: Some("log".into()),
+        ..PolicyChanges::default()
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

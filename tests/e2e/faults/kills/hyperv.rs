@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_tests::Fabric;
 use outrider_tests::fabric::MIB;
 use outrider_tests::restores::{files_of_restores, planned};
@@ -38,7 +39,7 @@ impl SweptHost for SimulatedHost {
         &self.fabric
     }
 
-    async fn prepare(&mut self, name: &str) -> rpc::Point {
+    async fn prepare(&mut self, name: &str) -> api::RecoveryPoint {
         self.vm = name.into();
         self.fabric.vm(name, HOST, 4 * MIB).await;
         let point = self.fabric.operator.backed_up(name, BackupKind::Full).await;
@@ -61,7 +62,7 @@ impl SweptHost for SimulatedHost {
         self.fabric.agent(HOST).restart();
     }
 
-    async fn assist(&mut self, job: &rpc::Job) {
+    async fn assist(&mut self, job: &api::Job) {
         // The reason may be outdated, so the export's record decides.
         let records = files_of_restores(&self.fabric).into_iter();
         let mut records = records.filter(|file| file.ends_with("outrider-loan.json"));
@@ -74,7 +75,7 @@ impl SweptHost for SimulatedHost {
         }
     }
 
-    async fn assert_whole_or_hidden(&self, point: &rpc::Point) {
+    async fn assert_whole_or_hidden(&self, point: &api::RecoveryPoint) {
         let vm = self.fabric.seen(&self.vm).await;
         let base_file = &vm.disks[0].chain[0];
 
@@ -86,7 +87,7 @@ impl SweptHost for SimulatedHost {
         }
     }
 
-    async fn verify_rollback(&mut self, point: &rpc::Point, victim: Victim) {
+    async fn verify_rollback(&mut self, point: &api::RecoveryPoint, victim: Victim) {
         // An agent that is killed after its last report leaves the record.
         for file in files_of_restores(&self.fabric) {
             if file.extension().is_some_and(|extension| extension == "json") {
@@ -99,7 +100,7 @@ impl SweptHost for SimulatedHost {
         self.verify(point, victim).await;
     }
 
-    async fn verify(&mut self, point: &rpc::Point, victim: Victim) {
+    async fn verify(&mut self, point: &api::RecoveryPoint, victim: Victim) {
         let fabric = &self.fabric;
         let vm = fabric.seen(&self.vm).await;
         assert!(vm.owner.is_some() && vm.start_action == 3, "its settings are kept: {vm:?}");

@@ -4,8 +4,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_proto::role::Role;
-use outrider_proto::rpc::{self, BackupKind};
 use outrider_proto::time::DAY;
 use outrider_tests::config::{ConfigWriter, QemuHost};
 use outrider_tests::idle_vm::IdleVm;
@@ -158,7 +159,7 @@ impl SweptHost for PlainHost {
         &self.fabric
     }
 
-    async fn prepare(&mut self, name: &str) -> rpc::Point {
+    async fn prepare(&mut self, name: &str) -> api::RecoveryPoint {
         let (dir, operator) = (self.fabric.dir(), &self.fabric.operator);
         let vm = SweptVm::create(name, &dir.join("images"));
         let monitor = dir.join(format!("vms/{name}.qmp"));
@@ -187,11 +188,11 @@ impl SweptHost for PlainHost {
         self.fabric.dir().join(format!("vms/{}.json", vm.name)).exists()
     }
 
-    async fn assert_whole_or_hidden(&self, _point: &rpc::Point) {
+    async fn assert_whole_or_hidden(&self, _point: &api::RecoveryPoint) {
         self.vm.as_ref().expect("prepared").0.assert_whole_or_hidden();
     }
 
-    async fn verify_rollback(&mut self, _point: &rpc::Point, victim: Victim) {
+    async fn verify_rollback(&mut self, _point: &api::RecoveryPoint, victim: Victim) {
         let (vm, _process) = self.vm.take().expect("prepared");
         assert!(vm.processes().len() == 1 || victim != Victim::Agent, "it runs");
 
@@ -200,7 +201,7 @@ impl SweptHost for PlainHost {
         std::fs::remove_file(definition).expect("removed");
     }
 
-    async fn verify(&mut self, _point: &rpc::Point, victim: Victim) {
+    async fn verify(&mut self, _point: &api::RecoveryPoint, victim: Victim) {
         let (vm, _process) = self.vm.take().expect("prepared");
         if victim == Victim::Agent {
             assert_eq!(vm.processes().len(), 1, "it runs");

@@ -1,12 +1,11 @@
 //! Images that are resized, swapped or shared, and bitmaps that cannot be removed.
 
-use outrider_proto::rpc::BackupKind;
-
 use super::Operation::*;
 use super::site::Site;
 use super::site::Step::*;
 use crate::libvirt::fixture::LibvirtFabric;
 use crate::libvirt::tracked_vm::TrackedVm;
+use outrider_api::BackupKind;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shrinking_discarding_and_regrowing_hide_no_change() {
@@ -27,7 +26,7 @@ async fn shrinking_discarding_and_regrowing_hide_no_change() {
         for step in steps {
             site.take(*step).await;
         }
-        let is_incremental = site.back_up().await.kind() == BackupKind::Incremental;
+        let is_incremental = site.back_up().await.kind == "incremental";
         assert_eq!(is_incremental, steps[0] != SwapImage, "{steps:?}");
     }
     site.take(Admin(ExternalSnapshot)).await;

@@ -1,7 +1,8 @@
 //! A VM with its other images, its clones and its recovery points. Each step is checked twice: points
 //! and restored disks against the bytes that the disk had, and all files against the ledger.
 
-use outrider_proto::rpc::{self, BackupKind};
+use outrider_api as api;
+use outrider_api::BackupKind;
 use outrider_tests::eventually;
 use outrider_tests::footprint::RestoreAudit;
 use rand::RngExt;
@@ -145,14 +146,10 @@ impl<'a> Site<'a> {
     }
 
     /// A backup may write its bitmap to the top image, unless that is shared, and nothing else.
-    pub(super) async fn back_up(&mut self) -> rpc::Point {
+    pub(super) async fn back_up(&mut self) -> api::RecoveryPoint {
         let point = self.vm.back_up().await;
-        println!("{:?} {:?}", point.kind(), point.reasons.get(1..));
-        assert_ne!(
-            point.kind(),
-            BackupKind::ConsistencyCheck,
-            "only chance found a change: {point:?}"
-        );
+        println!("{:?} {:?}", point.kind, point.reasons.get(1..));
+        assert_ne!(point.kind, "consistency check", "only chance found a change: {point:?}");
         let written = Some(self.top()).filter(|top| !self.shared.contains(top));
         assert_eq!(self.ledger.settle(self.vm.fabric, written.as_slice(), &[]), [""; 0]);
         self.audit.remember(&point).await;

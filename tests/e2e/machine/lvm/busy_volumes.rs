@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api::BackupKind;
 use outrider_tests::Plan;
 use outrider_tests::command::{cli, done};
 

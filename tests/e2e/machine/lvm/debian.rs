@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use outrider_api as api;
 use outrider_prerequisites::{cached, have};
 use outrider_qemulab::process::Process;
 use outrider_tests::binary::outrider;
@@ -94,14 +95,14 @@ async fn back_up(server: &Server) -> String {
     run("target policy add all --group servers --to stick");
 
     let written_before = server.step("start_writing");
-    let job = fabric.operator.backup(NAME, outrider_proto::rpc::BackupKind::Incremental).await;
+    let job = fabric.operator.backup(NAME, api::BackupKind::Incremental).await;
     let job = within(STEP_TIMEOUT, "the backup ends", async || {
         let job = fabric.operator.job(&job.job_id).await.map_err(|e| e.to_string())?;
         if job.ended_unix_ms == 0 { Err(format!("{job:?}")) } else { Ok(job) }
     })
     .await;
     server.step("stop_writing");
-    assert!(job.data_safe && job.warnings.is_empty() && job.omitted.is_empty(), "{job:?}");
+    assert!(job.data_safe && job.warnings.is_empty() && job.omitted_disks.is_empty(), "{job:?}");
     run("target copy stick --wait --timeout 10m");
 
     for to in ["/etc", "/home"] {

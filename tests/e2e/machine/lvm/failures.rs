@@ -1,6 +1,6 @@
 //! Disks fail or vanish, LVM hangs, and the agent is killed with all its processes.
 
-use outrider_proto::rpc::{BackupKind, Job};
+use outrider_api::{BackupKind, Job};
 use outrider_tests::command::done;
 use outrider_tests::{Fabric, Plan};
 

@@ -1,7 +1,7 @@
 //! One machine with the layouts of installers, most of which have no snapshots.
 
+use outrider_api::{BackupKind, Job};
 use outrider_prerequisites::have;
-use outrider_proto::rpc::{BackupKind, Consistency, Job};
 use outrider_tests::command::{cli, done, refused, text};
 use outrider_tests::{Fabric, Plan};
 
@@ -127,7 +127,7 @@ impl Server {
         assert!(job.data_safe && job.host_clean && job.warnings.is_empty(), "{job:?}");
         assert!(!self.is_incomplete());
         let point = fabric.operator.point(NAME, &job.point_id).await;
-        assert_eq!(point.consistency(), Consistency::FileSystem);
+        assert_eq!(point.consistency, "file system");
         assert_one_instant(&VOLUMES.map(|it| self.checked_journal(it)), &before);
     }
 
@@ -241,7 +241,7 @@ impl Server {
 
         self.guest.sh("ln -s busybox /bin/mount; umount /m/full; lvm lvchange -an used/data
             echo 'UUID=1 /san xfs nofail' >/etc/fstab");
-        let omitted = self.backup().await.omitted.into_iter().map(|it| it.slot);
+        let omitted = self.backup().await.omitted_disks.into_iter().map(|it| it.slot);
         assert_eq!(Vec::from_iter(omitted), ["/dev/used/data", "/san"]);
         assert!(self.is_incomplete());
     }

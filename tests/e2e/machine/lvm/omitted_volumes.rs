@@ -1,7 +1,7 @@
 //! A backup goes on without a busy volume, and names each volume that its point lacks.
 
+use outrider_api::{BackupKind, Job};
 use outrider_prerequisites::have;
-use outrider_proto::rpc::{BackupKind, Job};
 use outrider_tests::command::{cli, done};
 use outrider_tests::{Fabric, Plan};
 
@@ -125,9 +125,9 @@ pub(super) async fn assert_lacks(fabric: &Fabric, job: &Job, lacks: &[(&str, &st
     assert!(shown.contains("the longest pause of writes was"));
     assert_eq!(journal(fabric, "/quiet"), "rows");
 
-    assert_eq!(job.omitted.len(), lacks.len());
+    assert_eq!(job.omitted_disks.len(), lacks.len());
     for (volume, reason) in lacks {
-        let omitted = job.omitted.iter().find(|disk| disk.slot == *volume).expect(volume);
+        let omitted = job.omitted_disks.iter().find(|disk| disk.slot == *volume).expect(volume);
         assert!(omitted.message.contains(reason), "{omitted:?}");
     }
     let machine = done(fabric, &["vm", "show", NAME]).to_string();

@@ -1,7 +1,7 @@
 //! Two nodes of a guest cluster, and a volume group that moves between them.
 
+use outrider_api::{BackupKind, Job};
 use outrider_lab::DiskSource;
-use outrider_proto::rpc::{BackupKind, Job};
 use outrider_tests::command::{done, text};
 use outrider_tests::{Fabric, Plan};
 

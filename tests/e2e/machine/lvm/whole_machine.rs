@@ -1,8 +1,9 @@
 //! A machine comes back as a VM, and boots from its own boot loader and volume group.
 
+use outrider_api::BackupKind;
 use outrider_prerequisites::{have, program};
-use outrider_proto::rpc::BackupKind;
 use outrider_qemulab::machine::KERNEL_OPTIONS;
+use outrider_settings::policy::TestRestoreMode;
 use outrider_tests::Plan;
 use outrider_tests::command::refused;
 use outrider_tests::power::machine::MACHINE_TIMEOUT;
@@ -58,7 +59,7 @@ async fn a_machine_boots_as_a_new_vm() {
     let job = ended(fabric, &fabric.operator.backup(NAME, BackupKind::Incremental).await).await;
     assert!(job.data_safe && job.host_clean, "{job:?}");
     assert_eq!(
-        fabric.operator.points(NAME).await[0].content().as_str(),
+        fabric.operator.points(NAME).await[0].content.as_str(),
         "machine",
         "{job:?} {}",
         guest.sh("chroot /machine findmnt")
@@ -71,7 +72,7 @@ async fn a_machine_boots_as_a_new_vm() {
         vm.proof.ok_or_else(|| "no test restore has ended".to_owned())
     })
     .await;
-    assert_eq!((&*proof.result, proof.disks_only), ("proven", false), "{proof:?}");
+    assert_eq!((&*proof.result, proof.checked), ("proven", TestRestoreMode::Boot), "{proof:?}");
     drop(guest);
 
     refused(

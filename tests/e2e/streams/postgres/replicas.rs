@@ -1,6 +1,6 @@
 //! A database with a streaming replica.
 
-use outrider_proto::rpc::BackupKind;
+use outrider_api::BackupKind;
 use outrider_tests::eventually;
 use outrider_tests::process::Process;
 

@@ -245,7 +245,7 @@ impl World {
                 self.apply_layout(0, 0).await
             }
             Command::RemoveNode { node, force, lose_data } => {
-                let request = api::RemoveNodeRequest { force, lose_data, ..Default::default() };
+                let request = api::RemoveNodeRequest { force, lose_data };
                 self.remove_node(node, request).await
             }
             Command::Recover => {

@@ -1,7 +1,7 @@
 //! The checks after the last step: whatever was reported must be true.
 
+use outrider_api::BackupKind;
 use outrider_lab::{CheckpointOnMigration, WaitFor};
-use outrider_proto::rpc::BackupKind;
 
 use super::{LabSoak, members, name};
 use crate::soak::members::assert_no_panics;
