@@ -37,7 +37,7 @@ use refusals::named;
 pub use restores::FileDestination;
 pub(crate) use settings::difference::is_blank;
 use tonic::Status;
-pub use visible::VisibleState;
+pub use visible::{ListedVm, VisibleState};
 
 pub(crate) use self::groups::view::policy as policy_view;
 pub(crate) use self::points::read_access::read_access;

@@ -11,7 +11,7 @@ use crate::call::calls;
 use crate::copy_loss::CopyLoss;
 use crate::retention::RetentionEffect;
 
-/// All recovery points of a group are deleted in one change, which is tried first.
+/// The deletion of all recovery points of a group is tried first, and then takes many changes.
 const MAX_DELETION_TIME: std::time::Duration = std::time::Duration::from_secs(300);
 
 calls! {

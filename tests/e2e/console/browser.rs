@@ -110,7 +110,7 @@ async fn a_vm_is_backed_up_and_restored_in_three_clicks_from_the_first_screen() 
 
     browser.shows(VM).await;
     is_open_to_all(&browser, "overview");
-    browser.reach("Back up now").await;
+    browser.reach(&format!("Back up now: {VM}")).await;
     browser.shows("The backup has started.").await;
     let point = eventually("there is a recovery point", async || {
         let points = fabric.operator.points(VM).await;

@@ -7,7 +7,7 @@ pub(super) mod view;
 
 use outrider_api as api;
 use outrider_proto::error_code::{self, BAD_REQUEST};
-use outrider_proto::ids::GroupId;
+use outrider_proto::ids::{GroupId, PointId};
 use outrider_proto::rpc::ErrorDetail;
 use outrider_proto::status::{detail, detailed, status};
 use outrider_settings::group::GroupSettings;
@@ -24,6 +24,8 @@ use super::retention::{effects, rule_of};
 use super::targets::losses;
 use super::{OperatorService, group_named, no_keys};
 
+/// The state is locked while it applies a change, so the points of a large group take several.
+const POINTS_PER_CHANGE: usize = 2_000;
 /// Days of runs that are listed unless a request says otherwise.
 const DEFAULT_DAYS: u32 = 30;
 const MAX_SHOWN_RUNS: usize = 200;
@@ -130,17 +132,17 @@ impl OperatorService {
         // A WAL archive goes with its base backups, and cannot be deleted before them.
         let mut vms = state.with_logs(state.members(id));
         vms.retain(|vm| vm.base_backups().is_none_or(|database| state.latest(&database).is_none()));
-        let points = || vms.iter().flat_map(|vm| state.points.of(vm));
-        let point_count = points().count();
+        let histories = vms.iter().map(|vm| state.points.of(vm).map(|point| point.id).collect());
+        let batches = batches(histories);
+        let point_count = batches.iter().map(Vec::len).sum();
 
         match request.points {
             _ if request.dry_run || point_count == 0 => {}
             api::PointDisposal::Keep => {}
             api::PointDisposal::Delete => {
                 self.leader.wait_for_locks().await;
-                let ids = Vec::from_iter(points().map(|point| point.id));
                 let why = format!("deleted with protection group {name:?}");
-                self.delete_listed_points(&ids, &why, true).await?;
+                self.delete_listed_points(&batches, &why, true).await?;
             }
             api::PointDisposal::Unspecified => {
                 return Err(Status::failed_precondition(format!(
@@ -276,6 +278,21 @@ impl OperatorService {
     }
 }
 
+/// Joins whole histories of VMs, up to [`POINTS_PER_CHANGE`] unless one history is longer.
+fn batches(histories: impl Iterator<Item = Vec<PointId>>) -> Vec<Vec<PointId>> {
+    let mut batches: Vec<Vec<PointId>> = Vec::new();
+    for history in histories.filter(|history| !history.is_empty()) {
+        match batches.last_mut() {
+            Some(batch) if batch.len() + history.len() <= POINTS_PER_CHANGE => {
+                batch.extend(history)
+            }
+            _ => batches.push(history),
+        }
+    }
+
+    batches
+}
+
 /// Puts what was being done before the message of a failure.
 fn during(step: &str, failure: &Status) -> Status {
     let message = format!("{step}: {}", failure.message());
@@ -284,5 +301,21 @@ fn during(step: &str, failure: &Status) -> Status {
     match coded {
         Some((code, detail)) => detailed(code, ErrorDetail { message, ..detail }),
         None => Status::new(failure.code(), message),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_has_whole_histories_and_all_batches_have_each_point() {
+        let histories = [1_500, 0, 500, 1, 2_500, 3]
+            .map(|count| Vec::from_iter(std::iter::repeat_with(PointId::random).take(count)));
+
+        let batches = batches(histories.clone().into_iter());
+
+        assert_eq!(Vec::from_iter(batches.iter().map(Vec::len)), [2_000, 1, 2_500, 3]);
+        assert_eq!(batches.concat(), histories.concat());
     }
 }

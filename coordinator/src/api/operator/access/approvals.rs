@@ -26,12 +26,21 @@ impl OperatorService {
         change: Change,
         identity: &str,
     ) -> Result<(), Status> {
-        if self.leader.settings().retention.needs_approval() {
-            Box::pin(self.check_approval(&change, identity)).await?;
-        }
-
+        self.require_approval(&change, identity).await?;
         self.propose(change).await?;
         self.settled(identity).await
+    }
+
+    /// For a caller that makes the change in parts, and then calls [`Self::settled`].
+    pub(crate) async fn require_approval(
+        &self,
+        change: &Change,
+        identity: &str,
+    ) -> Result<(), Status> {
+        match self.leader.settings().retention.needs_approval() {
+            true => Box::pin(self.check_approval(change, identity)).await,
+            false => Ok(()),
+        }
     }
 
     async fn check_approval(&self, change: &Change, identity: &str) -> Result<(), Status> {

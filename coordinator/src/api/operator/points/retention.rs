@@ -38,31 +38,43 @@ impl OperatorService {
         }
 
         let points = self.point_ids(&point_ids)?;
-        self.delete_listed_points(&points, &why, last).await?;
+        self.delete_listed_points(std::slice::from_ref(&points), &why, last).await?;
         Ok(self.shown(&points))
     }
 
-    /// Deletes all these points, or none. `last`: even the last good one of a VM.
+    /// Deletes nothing unless it may delete all. Each batch is a change of its own, so that none
+    /// keeps the coordinators from answering.
     pub(in crate::api::operator) async fn delete_listed_points(
         &self,
-        points: &[PointId],
+        batches: &[Vec<PointId>],
         why: &str,
         last: bool,
     ) -> Result<(), Status> {
-        let change = RetentionChange::Delete {
+        let why = reason(why)?;
+        let deletion = |points: &[PointId]| RetentionChange::Delete {
             points: points.iter().map(|point| (*point, CleanupTaskId::random())).collect(),
             by: self.caller.name.clone(),
-            why: reason(why)?,
+            why: why.clone(),
             mode: if last { DeleteMode::EvenLast } else { DeleteMode::Asked },
         };
+
+        let points = batches.concat();
         let mut names: Vec<String> = points.iter().map(ToString::to_string).collect();
         names.sort();
-        let what = format!("delete {}{}", names.join(" "), if last { " --last" } else { "" });
+        let identity = format!("delete {}{}", names.join(" "), if last { " --last" } else { "" });
 
-        self.spare_clean_points(points).await?;
-        self.check(&change)?;
+        self.spare_clean_points(&points).await?;
+        for batch in batches {
+            self.check(&deletion(batch))?;
+            tokio::task::yield_now().await;
+        }
         self.check_clock().await?;
-        self.propose_approved(Change::Retention(Box::new(change)), &what).await?;
+        self.require_approval(&Change::Retention(Box::new(deletion(&points))), &identity).await?;
+
+        for batch in batches {
+            self.propose(Change::Retention(Box::new(deletion(batch)))).await?;
+        }
+        self.settled(&identity).await?;
 
         let operator = &self.caller.name;
         tracing::info!(operator, points = points.len(), "recovery points were deleted");

@@ -179,11 +179,11 @@ mod tests {
 
     const POLICY: &str = "nightly";
 
-    /// A target with two equal disks, whose policy keeps the last two points of each VM.
+    /// A target with two equal disks, whose policy keeps the last three points of each VM.
     fn two_disks(vm_count: u8, points_each: u64) -> Target {
         let mut target = Target::default();
         let mut policy = CopyPolicy::default();
-        policy.settings.keep = RetentionRule { last: 2, ..RetentionRule::default() };
+        policy.settings.keep = RetentionRule { last: 3, ..RetentionRule::default() };
         target.policies.insert(POLICY.to_owned(), policy);
 
         for (vm, number) in (1..=vm_count).flat_map(|vm| (1..=points_each).map(move |n| (vm, n))) {
@@ -229,7 +229,7 @@ mod tests {
         let expired = all.points.iter().filter(|point| point.state == "expired");
         let expired = BTreeSet::from_iter(expired.map(|point| point.point_id.parse().unwrap()));
         assert_eq!(expired, state.expired_copies(&target, &target.repositories["first"], |_| true));
-        assert_eq!((all.points.len(), expired.len(), &all.next), (24, 6, &None));
+        assert_eq!((all.points.len(), expired.len(), &all.next), (24, 3, &None));
 
         for limit in 1..=13 {
             let pages = pages(&state, &target, "", limit);
