@@ -284,7 +284,7 @@ fn batches(histories: impl Iterator<Item = Vec<PointId>>) -> Vec<Vec<PointId>> {
     for history in histories.filter(|history| !history.is_empty()) {
         match batches.last_mut() {
             Some(batch) if batch.len() + history.len() <= POINTS_PER_CHANGE => {
-                batch.extend(history)
+                batch.extend(history);
             }
             _ => batches.push(history),
         }
