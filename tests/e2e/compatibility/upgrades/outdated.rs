@@ -3,8 +3,9 @@
 //!
 //! Here, `OUTRIDER_EARLIER` is the program of the last such release.
 
-use outrider_api::{BackupKind, RecoveryPoint};
+use outrider_api::RecoveryPoint;
 use outrider_tests::binary::Program;
+use outrider_tests::command::done;
 use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually, http};
 
@@ -63,7 +64,7 @@ async fn three_coordinators_open_their_folders_after_they_are_upgraded_together(
     fabric.coordinators[2].stop().await;
     fabric.settled().await;
     fabric.write(VM, MIB, 2).await;
-    let point = fabric.operator.backed_up(VM, BackupKind::Incremental).await;
+    let point = back_up(&fabric);
 
     for coordinator in &mut fabric.coordinators[..2] {
         coordinator.stop().await;
@@ -87,8 +88,22 @@ async fn three_coordinators_open_their_folders_after_they_are_upgraded_together(
 async fn outdated_fabric(plan: Plan) -> (Fabric, RecoveryPoint) {
     let fabric = Fabric::start(plan).await;
     fabric.vm(VM, "alpha", 8 * MIB).await;
-    let point = fabric.operator.backed_up(VM, BackupKind::Full).await;
+    let point = back_up(&fabric);
     (fabric, point)
+}
+
+/// Only the command line of that release understands its answers.
+fn back_up(fabric: &Fabric) -> RecoveryPoint {
+    let started = done(fabric, &["backup", "run", "--vm", VM, "--wait"]);
+    let point_id = started["jobs"][0]["point_id"].as_str().expect("a point");
+
+    let shown = done(fabric, &["point", "show", point_id]);
+    let checkpoint_id = shown["point"]["checkpoint_id"].as_str().expect("a checkpoint");
+    RecoveryPoint {
+        point_id: point_id.to_owned(),
+        checkpoint_id: checkpoint_id.to_owned(),
+        ..RecoveryPoint::default()
+    }
 }
 
 async fn assert_refused(fabric: &Fabric, object: &str, step: &str) {
