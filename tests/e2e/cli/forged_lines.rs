@@ -58,7 +58,7 @@ async fn a_name_with_line_breaks_stays_on_its_line_in_lists_plans_progress_and_e
         ("verify presence --all", 0),
         ("audit", 0),
         ("status", 0),
-        ("status --check", 5),
+        ("alarm list", 0),
     ] {
         flaws.extend(flaw(&fabric, line, code));
     }
