@@ -8,6 +8,7 @@ mod attach;
 mod departures;
 pub(crate) mod discovery;
 pub(crate) mod enrolment;
+pub mod facts;
 pub(crate) mod guard;
 mod guests;
 pub mod operator;

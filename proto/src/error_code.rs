@@ -136,6 +136,9 @@ codes! {
         "The request would lose data, use the wrong data, expose data or harm production.",
         "Nothing has changed. Take the safe way that the error describes, or add the option that \
          it names.";
+    PREVIEW_OUTDATED = "OUT-C-0221", Refused,
+        "The request confirms a preview that no longer holds.",
+        "This request has changed nothing. Look at a new preview, and confirm that.";
     BACKUP_WINDOW_CLOSED = "OUT-N-0121", Retry, "The backup was stopped because its backup window closed.", "Nothing: it continues in the next backup window and does not send again what storage has. If it never finishes, lengthen the window, or turn `--stop-at-end` off.";
     INTERNAL = "OUT-C-9999", Bug, "An internal error occurred.", "Report it with the log of the process named.";
 }

@@ -24,6 +24,8 @@ pub(crate) mod permissions;
 #[cfg(unix)]
 mod powershell;
 #[cfg(target_os = "linux")]
+mod previews;
+#[cfg(target_os = "linux")]
 mod remedies;
 #[cfg(target_os = "linux")]
 mod risks;

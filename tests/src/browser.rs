@@ -207,6 +207,71 @@ impl Browser {
         self.click(&format!("//*[{control}][normalize-space()={text:?}]{REACHABLE}")).await;
     }
 
+    /// Double-clicks a button that confirms a preview, and sends its request three times: twice at
+    /// once, and again after the answers. Fails unless all three succeed with the same answer.
+    pub async fn confirm_twice(&self, xpath: &str) {
+        const REPEAT: &str = "
+            const send = fetch;
+            window.confirmations = null;
+            window.fetch = async (url, request) => {
+              if (request.method === 'GET' || !request.headers['x-outrider-preview']) {
+                return send(url, request);
+              }
+              window.fetch = send;
+              const answers = await Promise.all([send(url, request), send(url, request)]);
+              answers.push(await send(url, request));
+              const read = async (answer) => `${answer.status} ${await answer.clone().text()}`;
+              window.confirmations = await Promise.all(answers.map(read));
+              return answers[0];
+            };";
+        self.script(REPEAT).expect("a page");
+        self.double_click(xpath).await;
+
+        let answers = eventually("the page confirms a preview", async || {
+            let answers = self.script("return window.confirmations")?;
+            serde_json::from_value::<[String; 3]>(answers).map_err(|_| self.text())
+        })
+        .await;
+        assert!(answers[0].starts_with("200 "), "{answers:?}");
+        assert!(answers.iter().all(|answer| *answer == answers[0]), "{answers:?}");
+    }
+
+    /// Double-clicks the element at an XPath, as soon as it exists and is enabled.
+    pub async fn double_click(&self, xpath: &str) {
+        eventually(&format!("{xpath} can be double-clicked"), async || {
+            let element = json!({ ELEMENT: self.find(&format!("({xpath})[not(@disabled)]"))? });
+            let scroll = "arguments[0].scrollIntoView({ block: 'center' })";
+            self.command("POST", "/execute/sync", &json!({ "script": scroll, "args": [element] }))?;
+
+            let point = json!({ "type": "pointerMove", "origin": element, "x": 0, "y": 0 });
+            let down = json!({ "type": "pointerDown", "button": 0 });
+            let up = json!({ "type": "pointerUp", "button": 0 });
+            let actions = json!([point, down, up, down, up]);
+            let mouse = json!({ "type": "pointer", "id": "mouse", "actions": actions });
+            self.command("POST", "/actions", &json!({ "actions": [mouse] })).map(drop)
+        })
+        .await;
+    }
+
+    /// Waits until the page refuses a confirmation, and returns the differences that it lists.
+    pub async fn shows_differences(&self) -> String {
+        eventually("the page shows what has changed", async || {
+            let list = self.script("return document.querySelector('.differences')?.innerText")?;
+            list.as_str().map(str::to_owned).ok_or_else(|| self.text())
+        })
+        .await
+    }
+
+    /// Loads the page again, as F5 does.
+    pub fn reload(&self) {
+        self.command("POST", "/refresh", &json!({})).expect("the page loads");
+    }
+
+    /// Presses the browser's Back.
+    pub fn back(&self) {
+        self.command("POST", "/back", &json!({})).expect("the page loads");
+    }
+
     /// Clicks the check box or radio button whose label begins with this text.
     pub async fn choose(&self, text: &str) {
         let label = format!("//label[starts-with(normalize-space(), {text:?})]");

@@ -2,6 +2,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod feed;
+pub(crate) mod previews;
 pub(crate) mod readers;
 
 use std::path::PathBuf;
@@ -20,6 +21,7 @@ use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_process::support::BundleCommand;
 use outrider_state::State;
 use parking_lot::Mutex;
+use previews::Previews;
 use readers::FileReaders;
 
 use crate::auth::caller::Caller;
@@ -54,6 +56,9 @@ pub(crate) struct Console {
     pub(crate) logins: Mutex<LoginRateLimit>,
     pub(crate) feed: ChangeFeed,
     pub(crate) cache: AnswerCache,
+    pub(crate) previews: Previews,
+    /// An edit that confirms a preview has it alone. Other edits share it.
+    pub(crate) settings_turn: tokio::sync::RwLock<()>,
     pub(crate) files: FileReaders,
     /// When the growth of storage was last estimated, Unix milliseconds, and the bytes per day.
     pub(crate) growth: Mutex<(u64, Option<u64>)>,
@@ -87,6 +92,8 @@ impl Console {
             logins: Mutex::default(),
             feed: ChangeFeed::default(),
             cache: AnswerCache::default(),
+            previews: Previews::default(),
+            settings_turn: tokio::sync::RwLock::default(),
             files: FileReaders::new(files),
             growth: Mutex::default(),
             leader_seen_ms: AtomicU64::new(leader.member().clock().unix_millis()),

@@ -89,6 +89,13 @@ impl ApiError {
         self
     }
 
+    /// Lists the first of `count` things that have changed since a preview.
+    pub(crate) fn differences(mut self, first: Vec<api::PreviewDifference>, count: usize) -> Self {
+        self.details.differences = first;
+        self.details.difference_count = Some(count);
+        self
+    }
+
     pub(crate) fn retry_after(self, seconds: u64) -> Self {
         Self { retry_after: Some(seconds), ..self }
     }

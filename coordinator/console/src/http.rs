@@ -2,6 +2,7 @@
 
 mod body;
 pub(crate) mod call;
+mod confirmation;
 pub(crate) mod dispatch;
 pub(crate) mod download;
 pub(crate) mod openapi;

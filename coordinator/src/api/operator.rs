@@ -113,6 +113,8 @@ impl OperatorService {
 
     /// Makes a change together with its audit entry.
     pub async fn propose(&self, change: Change) -> Result<Outcome, Status> {
+        super::facts::check_agreement()?;
+
         match self.leader.propose(change).await {
             Ok(Outcome::Refused(refusal)) => Err(super::refused(&refusal)),
             Ok(outcome) => Ok(outcome),

@@ -138,6 +138,9 @@ pub struct Declaration {
     pub is_idempotent: bool,
     pub needs_certificate: bool,
     pub has_coded_objections: bool,
+    pub is_preview: bool,
+    pub is_confirmation: bool,
+    pub edits_settings: bool,
     /// How long the leader may wait for hosts before it answers.
     pub wait: Duration,
     pub flag: Option<QueryFlag>,
@@ -194,6 +197,24 @@ impl Declaration {
     /// (refused) and not with 1.
     pub(crate) fn coded_objections(self) -> Self {
         Self { has_coded_objections: true, ..self }
+    }
+
+    /// Gives its answer an identity, which a confirmation can name. A `GET` has one on request, and
+    /// a call that also `confirms` has one in a dry run. The operation must state its facts.
+    pub(crate) fn previews(self) -> Self {
+        Self { is_preview: true, ..self }
+    }
+
+    /// Accepts the identities of previews, and then does exactly what they showed, once. The
+    /// operation must state its facts.
+    pub(crate) fn confirms(self) -> Self {
+        Self { is_confirmation: true, ..self }
+    }
+
+    /// Like `confirms`, for a change of settings. It does not overlap with another such call if one
+    /// of the two confirms a preview.
+    pub(crate) fn edits(self) -> Self {
+        Self { edits_settings: true, ..self.confirms() }
     }
 
     /// Makes clients and followers wait so much longer for the answer.

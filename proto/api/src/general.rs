@@ -56,6 +56,12 @@ pub struct ErrorDetails {
     /// What the request would do, if `option` accepts that; otherwise empty.
     #[serde(default)]
     pub harm: String,
+    /// The first 100 things that have changed since the preview that the request confirms.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub differences: Vec<crate::PreviewDifference>,
+    /// How many there are in all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub difference_count: Option<usize>,
 }
 
 /// The empty object.

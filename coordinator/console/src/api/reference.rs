@@ -16,7 +16,8 @@ const MAX_LISTED_FIELDS: usize = 10;
 pub(super) fn reference(groups: &[RouteGroup]) -> String {
     let mut page = format!(
         "{FIRST_HEADING}\nThe rest of this page is generated from the declarations in \
-         `proto/api/src`. Calls marked † refuse scoped users.\n\n\
+         `proto/api/src`. Calls marked † refuse scoped users. Those marked ○ are \
+         [previews](#confirm-a-preview), and those marked ● confirm one.\n\n\
          | status | meaning |\n| --- | --- |\n| 200 | Done. |\n"
     );
     for (status, _, meaning) in ERRORS {
@@ -46,12 +47,14 @@ fn row(route: &Route) -> String {
         }
     }
     format!(
-        "| `{} {}` | {} | {}{} | {} |\n",
+        "| `{} {}` | {} | {}{}{}{} | {} |\n",
         route.method,
         route.full_path(),
         route.audience(),
         route.summary,
         if route.refuses_scoped { "†" } else { "" },
+        if route.is_preview { " ○" } else { "" },
+        if route.is_confirmation { " ●" } else { "" },
         fields.join(", ")
     )
 }

@@ -9,15 +9,22 @@ const REOPEN_AFTER = 6000;
 const RETRY_PAUSE = 2000;
 /** Any coordinator answers these from its own state, so their answers do not show that there is a leader. */
 const ANSWERED_BY_ANY = new Set(["/session", "/alarms", "/status", "/coordinators"]);
+const PREVIEW_HEADER = "x-outrider-preview";
+const PREVIEW_OUTDATED = "OUT-C-0221";
+
+/** The identities of previews, by their answers. */
+const previews = new WeakMap();
+/** The changes that have no answer yet. */
+const changes = new Map();
 
 let csrfToken = "";
 let reading = {};
 
 /** A call that was refused or got no answer; `message` and `hint` are for the person. */
 export class Failure extends Error {
-  constructor(status, /** @type {Partial<Api.ErrorDetails>} */ { message, hint = "", code = "", remedies = [], option = "", harm = "" }) {
+  constructor(status, /** @type {Partial<Api.ErrorDetails>} */ { message, hint = "", code = "", remedies = [], option = "", harm = "", differences = [], difference_count: differenceCount = 0 }) {
     super(message);
-    Object.assign(this, { status, hint, code, remedies, option, harm });
+    Object.assign(this, { status, hint, code, remedies, option, harm, differences, differenceCount, isOutdated: code === PREVIEW_OUTDATED });
   }
 }
 
@@ -40,18 +47,44 @@ export function refreshing(load) {
 }
 
 /**
- * Makes a call and gives its JSON.
+ * Makes a call and gives its JSON. A change that is repeated while it runs, as by a double click, is sent once.
+ * `shown` are the answers of the previews that a person confirms with this call: it does what they showed, or fails with the differences.
  * @template {string} Method
  * @template {string} Path
  * @param {Method} method
  * @param {Path} path
  * @param {Api.Call<`${Method} ${Path}`>["request"]} [body]
+ * @param {...object} shown
  * @returns {Promise<Api.OneOf<Api.Call<`${Method} ${Path}`>["answer"]>>}
  */
-export async function ask(method, path, body) {
-  const headers = method === "GET" ? reading : { "content-type": "application/json", "x-outrider-proof": csrfToken };
+export function ask(method, path, body, ...shown) {
+  if (method === "GET") return send(method, path, reading);
+
+  const identities = shown.map((answer) => previews.get(answer)).filter(Boolean);
+  const headers = { "content-type": "application/json", "x-outrider-proof": csrfToken, ...(identities.length > 0 && { [PREVIEW_HEADER]: identities.join() }) };
+  const call = JSON.stringify([method, path, body]);
+  if (isPreview(method, path, body)) return send(method, path, headers, body);
+  if (!changes.has(call)) changes.set(call, send(method, path, headers, body, shown).finally(() => changes.delete(call)));
+  return changes.get(call);
+}
+
+/**
+ * Gets what a form edits. The call that saves the form confirms this answer, and so cannot undo another person's change.
+ * @template {string} Path
+ * @param {Path} path
+ * @returns {Promise<Api.OneOf<Api.Call<`GET ${Path}`>["answer"]>>}
+ */
+export function askToEdit(path) {
+  return send("GET", path, { [PREVIEW_HEADER]: "new" });
+}
+
+function isPreview(method, path, body) {
+  return (method === "POST" && /\/(plan|preview)$/.test(path)) || Object(body).dry_run;
+}
+
+async function send(method, path, headers, body, shown = []) {
   const content = method === "GET" ? undefined : JSON.stringify(body ?? {});
-  const onlyReads = method === "GET" || (method === "POST" && /\/(plan|preview)$/.test(path)) || Object(body).dry_run;
+  const onlyReads = method === "GET" || isPreview(method, path, body);
   const abort = new AbortController();
   const exchange = async () => {
     const response = await fetch(`/api/v1${path}`, { method, headers, body: content, cache: "no-store", signal: abort.signal });
@@ -66,6 +99,11 @@ export async function ask(method, path, body) {
 
   const staleSince = Number(answer.headers.get("x-outrider-stale-since"));
   noteAnswer({ staleSince, isFromLeader: method === "GET" && answer.ok && !ANSWERED_BY_ANY.has(path) });
+
+  // A refusal with differences is a new preview. It takes the place of those that the call has confirmed.
+  const identity = answer.headers.get(PREVIEW_HEADER);
+  if (identity) for (const preview of answer.ok ? [json] : shown) previews.set(preview, identity);
+
   if (answer.ok) return json;
   if (answer.status === 401 && path !== "/session") watchers.loggedOut();
   throw new Failure(answer.status, json.error ?? { message: `${answer.status} ${answer.statusText}` });
@@ -80,9 +118,10 @@ function parse(text) {
   }
 }
 
-/** The query of these values, without empty ones. @returns {"" | `?${string}`} */
+/** The query of these values, without empty ones. A list repeats its name. @returns {"" | `?${string}`} */
 export function query(values) {
-  const filled = Object.entries(values).filter(([, value]) => value !== "" && value !== undefined && value !== 0);
+  const pairs = Object.entries(values).flatMap(([name, value]) => [value].flat().map((item) => [name, item]));
+  const filled = pairs.filter(([, value]) => value);
   return filled.length ? `?${new URLSearchParams(filled)}` : "";
 }
 

@@ -80,9 +80,9 @@ async function go(filtering = false) {
   // A reload that the previous page asked for would reset the forms of this one.
   clearTimeout(due);
   due = null;
-  const { route, parameters, query } = currentRoute();
+  const { route, parameters } = currentRoute();
   const moved = current?.hash !== location.hash && !filtering;
-  current = { hash: location.hash, route, parameters, query, data: null, failed: false, outdatedSince: 0, problem: null };
+  current = { hash: location.hash, route, parameters, data: null, failed: false, outdatedSince: 0, problem: null };
   for (const link of document.querySelectorAll("nav a")) {
     const open = link.getAttribute("data-path") === route.path.split("/")[0];
     if (open) link.setAttribute("aria-current", "page");
@@ -105,9 +105,9 @@ async function load(anew = current.failed) {
   let content;
   try {
     shown.page ??= await pageOf(shown.route);
-    shown.data = await shown.page.load(shown.parameters, shown.query);
+    shown.data = await shown.page.load(shown.parameters);
     if (shown !== current) return;
-    content = shown.page.render(shown.data, shown.parameters, shown.query);
+    content = shown.page.render(shown.data, shown.parameters);
     shown.failed = false;
   } catch (error) {
     if (shown !== current || error.status === 401) return;
@@ -168,7 +168,7 @@ function jobChanged(/** @type {Api.Job} */ news) {
 
 function redraw() {
   redrawing = 0;
-  if (current?.data) draw(current.page.render(current.data, current.parameters, current.query), false);
+  if (current?.data) draw(current.page.render(current.data, current.parameters), false);
 }
 
 async function countAlarms() {
@@ -217,10 +217,10 @@ async function begin(session, error) {
   stopEvents = null;
   current = null;
   setCsrfToken(session);
-  const { route, parameters, query } = currentRoute();
+  const { route, parameters } = currentRoute();
   if (!session && route.anonymous) {
     const page = await pageOf(route);
-    fill(app, h("main", { class: "login" }, page.render(await page.load?.(parameters, query), parameters, query)));
+    fill(app, h("main", { class: "login" }, page.render(await page.load?.(parameters), parameters)));
     return;
   }
   if (!session) {
@@ -234,7 +234,11 @@ async function begin(session, error) {
   go();
 }
 
-Object.assign(frame, { begin, redraw, refilter: () => go(true), reload: (anew = false) => current && load(anew) });
+function readAddress() {
+  if (current) Object.assign(current, { hash: location.hash, parameters: currentRoute().parameters });
+}
+
+Object.assign(frame, { begin, redraw, readAddress, refilter: () => go(true), reload: (anew = false) => current && load(anew) });
 watchers.looked = countFailures;
 watchers.loggedOut = () => {
   if (current) begin(null);
@@ -248,6 +252,8 @@ document.addEventListener("visibilitychange", () => {
   changed(["everything"]);
 });
 addEventListener("click", (event) => closeMenus(/** @type {Element} */ (event.target).closest("summary")?.parentElement));
+// The second click of a double click would confirm whatever the first has brought up.
+addEventListener("click", (event) => event.detail > 1 && /** @type {Element} */ (event.target).closest("[type=submit]") && event.preventDefault(), { capture: true });
 addEventListener("keydown", (event) => {
   if (event.key === "Escape") closeMenus();
   const typing = event.target instanceof Element && event.target.closest("input, select, textarea, dialog");

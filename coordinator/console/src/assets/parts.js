@@ -1,12 +1,12 @@
 // What several pages are made of.
 
-import { ask } from "./api.js";
-import { h } from "./dom.js";
+import { ask, query } from "./api.js";
+import { fill, h } from "./dom.js";
 import { bytes, exact, moment, relative } from "./format.js";
 import { errorCodeLink, helpLink, manualLink } from "./manual.js";
 import { controlLabel, optionName } from "./options.js";
 import { remedyButtons } from "./remedies.js";
-import { frame } from "./routes.js";
+import { address, frame } from "./routes.js";
 import { t, word } from "./texts.js";
 
 const MAX_POINT_OPTIONS = 100;
@@ -162,11 +162,9 @@ export function screenshot(/** @type {Api.Vm} */ { vm, proof }) {
   return h("img", { class: "screenshot", "data-key": proof.job_id, src: `/api/v1/vms/${encodeURIComponent(vm)}/screenshot?job=${proof.job_id}`, alt: t("screen"), onerror: missing });
 }
 
-const pointQuery = (point) => (point ? `?point=${encodeURIComponent(point)}` : "");
-
 /** The kinds of restore that any of a workload's points offers. */
 export function restoreTabs(vm, open, point, /** @type {Api.RecoveryPoint[]} */ points) {
-  const tab = (mode, text) => [text, `#/${mode === "files" ? `files/${encodeURIComponent(vm)}` : `restore/${encodeURIComponent(vm)}/${mode}`}${pointQuery(point)}`, mode === open];
+  const tab = (mode, text) => [text, mode === "files" ? address("files", { vm, point }) : address("restore", { vm, mode, point }), mode === open];
   const all = { restore_vm: tab("", t("wholeVm")), instant_recovery: tab("instant", t("instantRecovery")), restore_disk: tab("disk", t("restoreDisk")), restore_files: tab("files", t("files")) };
   return tabs(Object.keys(all).filter((name) => points.some((one) => offers(one, name))).map((name) => all[name]));
 }
@@ -174,13 +172,13 @@ export function restoreTabs(vm, open, point, /** @type {Api.RecoveryPoint[]} */ 
 /** Beside each VM that has something to restore. */
 export function restoreLink(vm, point, kind = "") {
   if (!may("restore-operator")) return null;
-  return h("a", { class: `button ${kind}`, href: `#/restore/${encodeURIComponent(vm)}${pointQuery(point)}` }, t("restore"));
+  return h("a", { class: `button ${kind}`, href: address("restore", { vm, point }) }, t("restore"));
 }
 
 /** The bytes of a stream: those of a point, or the newest. */
 export function streamLink(vm, point, kind = "") {
   if (!may("restore-operator")) return null;
-  return h("a", { class: `button ${kind}`, href: `/api/v1/files/download${pointQuery(point) || `?vm=${encodeURIComponent(vm)}`}`, download: "" }, t("download"));
+  return h("a", { class: `button ${kind}`, href: `/api/v1/files/download${query(point ? { point } : { vm })}`, download: "" }, t("download"));
 }
 
 /** In a list: the first way back that a workload offers. A database has its own on its page. */
@@ -194,12 +192,13 @@ export function recoverLink(/** @type {Api.Vm} */ vm) {
 /** Beside each recovery point: the files in it. */
 export function filesLink(vm, point) {
   if (!may("restore-operator")) return null;
-  return h("a", { class: "button", href: `#/files/${encodeURIComponent(vm)}${pointQuery(point)}` }, t("files"));
+  return h("a", { class: "button", href: address("files", { vm, point }) }, t("files"));
 }
 
 /** A button that makes a call, and says what came of it, unless `run` gives false. */
 export function action(text, run, { kind = "", done = undefined } = {}) {
   const click = async (event) => {
+    if (event.detail > 1) return;
     const button = event.currentTarget;
     button.disabled = true;
     try {
@@ -273,6 +272,12 @@ export function unusualChange(/** @type {Api.UnusualChange} */ { excess_bytes: e
 
 /** A call that failed. */
 export function failure(error) {
+  if (error.differences?.length > 0) {
+    const box = h("div", { role: "alert" }, error.message);
+    import("./differences.js").then(({ differenceList }) => fill(box, differenceList(error.differences, error.differenceCount)));
+    return box;
+  }
+
   const label = error.code === BAD_REQUEST && error.option && (controlLabel(error.option) ?? error.option);
   const texts = label ? { what: t("invalidNumber", { label }) } : { what: error.message, next: error.hint, code: error.code };
   return h("div", { role: "alert" }, problem({ level: "bad", ...texts, remedies: error.remedies }));

@@ -1,9 +1,13 @@
 // The pages and their addresses. A page is loaded when it is first opened: the export `page` of pages/`from`.js.
 //
-// A page has `load(parameters, query)`, which gives its data, and `render(data, parameters, query)`, which gives its elements.
+// A page has `load(parameters)`, which gives its data, and `render(data, parameters)`, which gives its elements.
 // It is loaded again when one of its `topics` changes. `job(data, job)` takes in the news of a job, and says whether it matters.
 // With `section` it is in the navigation, for users with at least the `role`; with `unscoped`, not for those who are scoped to groups.
 // With `anonymous` it is shown without a login. `help` is its part of the manual.
+
+import { query as toQuery } from "./api.js";
+import { readParameters } from "./parameters.js";
+/** @import { PARAMETERS, PageName } from "./parameters.js" */
 
 export const ROUTES = [
   { path: "", title: "overview", from: "overview", page: "overview", help: "guides/console#overview", section: "" },
@@ -47,32 +51,71 @@ export const ROUTES = [
   { path: "password", title: "account", from: "login", page: "account", help: "operations/users#second-factor" },
 ];
 
-/** The route that the address names, with its parameters and query. */
+const placeholders = (route) => route.path.split("/").filter((part) => part.startsWith(":")).map((part) => part.slice(1));
+
+/** The route that the address names, with the parameters of its page. */
 export function currentRoute() {
-  const [path, search] = location.hash.replace(/^#\/?/, "").split("?");
+  const [, path, search] = location.hash.match(/^#?\/?([^?]*)(.*)$/s);
   const parts = path.split("/").filter(Boolean).map(decodeURIComponent);
-  for (const route of ROUTES) {
-    const pattern = route.path.split("/").filter(Boolean);
-    if (pattern.length !== parts.length) continue;
-    const parameters = {};
-    const fits = pattern.every((part, n) => (part.startsWith(":") ? (parameters[part.slice(1)] = parts[n]) : part === parts[n]));
-    if (fits) return { route, parameters, query: new URLSearchParams(search) };
-  }
-  return { route: ROUTES[0], parameters: {}, query: new URLSearchParams() };
+  const patternOf = (route) => route.path.split("/").filter(Boolean);
+  const fits = (pattern) => pattern.length === parts.length && pattern.every((part, n) => part.startsWith(":") || part === parts[n]);
+  const route = ROUTES.find((one) => fits(patternOf(one))) ?? ROUTES[0];
+
+  const query = new URLSearchParams(search);
+  for (const name of placeholders(route)) query.set(name, parts[patternOf(route).indexOf(`:${name}`)]);
+  return { route, parameters: readParameters(/** @type {PageName} */ (route.page), query) };
 }
 
 /**
- * Declares a page, so that the type of what it loads is checked where it is used.
- * @template Data
- * @param {{ topics?: string[], load: (parameters: Record<string, string>, query: URLSearchParams) => Promise<Data>, job?: (data: Data, news: Api.Job) => unknown,
- *   render: (data: Data, parameters: Record<string, string>, query: URLSearchParams) => unknown }} definition
+ * The address of a page with these parameters.
+ * @template {PageName} Page
+ * @param {Page} page
+ * @param {Partial<(typeof PARAMETERS)[Page]>} [values]
  */
-export const definePage = (definition) => definition;
+export function address(page, values = {}) {
+  const routes = ROUTES.filter((route) => route.page === page);
+  const route = routes.findLast((one) => placeholders(one).every((name) => values[name])) ?? routes[0];
+  const path = route.path.replaceAll(/:(\w+)/g, (_, name) => encodeURIComponent(values[name]));
+  const others = Object.entries(values).filter(([name]) => !placeholders(route).includes(name));
+  return `#/${path}${toQuery(Object.fromEntries(others))}`;
+}
+
+/**
+ * The address of the open page, with some parameters changed.
+ * @template Parameters
+ * @param {Parameters} _parameters Those that the page was given. They only name its types, because a form outlasts them.
+ * @param {Partial<NoInfer<Parameters>>} changes
+ */
+export function addressWith(_parameters, changes) {
+  const { route, parameters } = currentRoute();
+  return address(/** @type {PageName} */ (route.page), { ...parameters, ...changes });
+}
+
+/**
+ * Writes a choice into the address without loading the page again, so that it survives a reload and Back.
+ * @template Parameters
+ * @param {Parameters} parameters
+ * @param {Partial<NoInfer<Parameters>>} changes
+ */
+export function remember(parameters, changes) {
+  history.replaceState(null, "", addressWith(parameters, changes));
+  frame.readAddress();
+}
+
+/**
+ * Declares a page, so that the types of its parameters and of what it loads are checked where they are used.
+ * @template {PageName} Page
+ * @template Data
+ * @param {Page} _page
+ * @param {{ topics?: string[], load: (parameters: (typeof PARAMETERS)[Page]) => Promise<Data>, job?: (data: Data, news: Api.Job) => unknown,
+ *   render: (data: Data, parameters: (typeof PARAMETERS)[Page]) => unknown }} definition
+ */
+export const definePage = (_page, definition) => definition;
 
 /** Fetches the page of a route. */
 export async function pageOf(route) {
   return (await import(`./pages/${route.from}.js`))[route.page];
 }
 
-/** What a page may ask of the frame: to `reload` its data, to `redraw` it from the data that it has, to `refilter` it by the query, to `begin` a session. */
-export const frame = { reload: (_anew) => {}, redraw: () => {}, refilter: () => {}, begin: (_session) => {} };
+/** What a page may ask of the frame: to `reload` its data, to `redraw` it from the data that it has, to `refilter` it by its address, to only `readAddress`, to `begin` a session. */
+export const frame = { reload: (_anew) => {}, redraw: () => {}, refilter: () => {}, readAddress: () => {}, begin: (_session) => {} };

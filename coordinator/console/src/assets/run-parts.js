@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { bytes, date, duration } from "./format.js";
 import { startTime } from "./job-parts.js";
 import { action, badge, causeAndRemedy, may, prose } from "./parts.js";
-import { frame } from "./routes.js";
+import { address, frame } from "./routes.js";
 import { table } from "./table.js";
 /** @import { Column } from "./table.js" */
 import { language, t } from "./texts.js";
@@ -109,7 +109,7 @@ export function dayStrip(/** @type {Api.DailyBackups[]} */ days, chosen = "") {
       null,
       h(
         "a",
-        { class: level, href: `#/runs?day=${day}`, title: summary, "aria-current": day === chosen && "date" },
+        { class: level, href: address("runs", { day }), title: summary, "aria-current": day === chosen && "date" },
         weekday,
         " ",
         noon.getDate(),

@@ -7,7 +7,7 @@ import { fill, h } from "./dom.js";
 import { bytes, day, moment } from "./format.js";
 import { badge, failure, field, option, prose, say } from "./parts.js";
 import { askingAboutRisk } from "./risk.js";
-import { frame } from "./routes.js";
+import { address, frame } from "./routes.js";
 import { t } from "./texts.js";
 import "./texts/vm-actions.js";
 
@@ -47,7 +47,7 @@ export function pauseAll(vms, paused) {
 /** `vms`: names or ids. */
 export async function addToGroup(vms) {
   const { groups } = await ask("GET", "/groups");
-  const fresh = `#/groups/new?${new URLSearchParams(vms.map((vm) => ["vm", vm]))}`;
+  const fresh = address("groupForm", { vm: vms });
   if (groups.length === 0) return (location.hash = fresh);
   const group = h("select", { name: "group" }, groups.map((one) => h("option", { value: one.group_id }, one.name)));
   const answer = await dialog({

@@ -56,6 +56,11 @@ impl Call {
         pairs.filter_map(|pair| pair.split_once('=')).any(|pair| pair == (flag.name, "true"))
     }
 
+    /// Whether the body asks what would happen, and for no change.
+    pub(super) fn is_dry_run(&self) -> bool {
+        super::body::parse(&self.body).is_ok_and(|body: serde_json::Value| body["dry_run"] == true)
+    }
+
     pub(super) fn query<T: DeserializeOwned>(&self) -> ApiResult<T> {
         Query::try_from_uri(&self.uri).map(|Query(query)| query).map_err(|error| {
             ApiError::bad_request(format!("the query of {} is invalid: {error}", self.uri.path()))

@@ -8,11 +8,13 @@ use axum::extract::{FromRequestParts, RawPathParams, Request, State};
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use axum::routing::{MethodFilter, on};
+use outrider_api::PREVIEW_HEADER;
 use outrider_coordinator::access::actor::{Actor, acting, noticing_entries};
 use outrider_coordinator::api::operator::CallerCertificate;
 use outrider_proto::error_code::{NOT_LOGGED_IN, ROLE_TOO_LOW};
 
 use super::call::Call;
+use super::confirmation::Binding;
 use super::route::Route;
 use crate::auth::caller::Caller;
 use crate::auth::csrf;
@@ -85,8 +87,9 @@ async fn dispatch(
 
     // Spreadsheets are large, and no page refreshes one.
     let is_export = parts.uri.query().is_some_and(|query| query.contains("format="));
-    let is_cached =
-        route.is_cached && !is_export && !stale && parts.headers.contains_key(REFRESH_HEADER);
+    let is_refresh =
+        parts.headers.contains_key(REFRESH_HEADER) && !parts.headers.contains_key(PREVIEW_HEADER);
+    let is_cached = route.is_cached && is_refresh && !is_export && !stale;
     let scope = caller.as_ref().map(|caller| caller.scope.clone()).unwrap_or_default();
     let name = caller.as_ref().map(|caller| caller.name.clone()).unwrap_or_default();
     let operator = match certificate {
@@ -113,7 +116,9 @@ async fn dispatch(
         if needs_current_state {
             call.operator.confirm_leadership().await?;
         }
-        acting(actor, run_audited(route, call)).await
+
+        let binding = Binding::of(route, &call)?;
+        binding.run(Box::pin(acting(actor, run_audited(route, call)))).await
     });
     if is_cached {
         console.cache.get_or_compute(scope, parts.uri.to_string(), answer).await
@@ -125,10 +130,7 @@ async fn dispatch(
 /// Each change of the state has its own audit entry. A call that succeeds without one gets it here,
 /// with the first clause of its summary as the action.
 async fn run_audited(route: &Route, call: Call) -> ApiResult<Response> {
-    let is_dry_run = || {
-        super::body::parse(&call.body).is_ok_and(|body: serde_json::Value| body["dry_run"] == true)
-    };
-    if !route.is_audited || is_dry_run() {
+    if !route.is_audited || call.is_dry_run() {
         return (route.run)(call).await;
     }
     let operator = call.operator.clone();

@@ -1,7 +1,8 @@
 //! Derives the OpenAPI 3.1 document from the routes.
 
-use outrider_api::ErrorAnswer;
+use outrider_api::{ErrorAnswer, NEW_PREVIEW, PREVIEW_HEADER};
 use utoipa::openapi::extensions::ExtensionsBuilder;
+use utoipa::openapi::header::HeaderBuilder;
 use utoipa::openapi::path::{
     Operation, OperationBuilder, Parameter, ParameterBuilder, ParameterIn,
 };
@@ -111,9 +112,14 @@ fn operation(tag: &str, route: &Route, schemas: &mut SchemaSet) -> Operation {
         operation = operation.request_body(Some(body.build()));
         parameters.extend(route.flag.map(flag_parameter));
     }
+    parameters.extend(preview_parameter(route));
     operation = parameters.into_iter().fold(operation, OperationBuilder::parameter);
 
-    let success = ResponseBuilder::new().description("Done.");
+    let mut success = ResponseBuilder::new().description("Done.");
+    if route.is_preview {
+        let identity = HeaderBuilder::new().description(Some("The identity of this preview."));
+        success = success.header(PREVIEW_HEADER, identity.build());
+    }
     let success = output.iter().fold(success, |response, (media, name)| {
         response.content(*media, content(name.as_deref()))
     });
@@ -148,6 +154,20 @@ fn flag_parameter(flag: outrider_api::call::QueryFlag) -> Parameter {
     let schema = ObjectBuilder::new().schema_type(Type::Boolean);
 
     parameter.description(Some(flag.description)).schema(Some(schema)).build()
+}
+
+fn preview_parameter(route: &Route) -> Option<Parameter> {
+    let text = ObjectBuilder::new().schema_type(Type::String);
+    let (description, schema) = if route.is_confirmation {
+        ("The identities of the previews that this request confirms.", text)
+    } else if route.is_preview && route.method == "GET" {
+        ("Asks for an identity that an edit can confirm.", text.enum_values(Some([NEW_PREVIEW])))
+    } else {
+        return None;
+    };
+
+    let parameter = ParameterBuilder::new().name(PREVIEW_HEADER).parameter_in(ParameterIn::Header);
+    Some(parameter.description(Some(description)).schema(Some(schema)).build())
 }
 
 fn path_parameters(path: &str) -> Vec<Parameter> {

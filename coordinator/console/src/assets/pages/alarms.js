@@ -43,7 +43,7 @@ function row(/** @type {Api.Alarm} */ alarm) {
   );
 }
 
-export const alarms = definePage({
+export const alarms = definePage("alarms", {
   topics: ["alarms", "vms", "hosts", "jobs", "receivers"],
   load: async () => Object.assign(...(await Promise.all([ask("GET", "/alarms"), may("admin") && ask("GET", "/alerts").catch(() => ({}))]))),
   render({ alarms: all, receivers }) {

@@ -6,15 +6,10 @@ import { h } from "../dom.js";
 import { showVersions } from "../file-versions.js";
 import { bytes, moment } from "../format.js";
 import { action, badge, empty, field, may, omissions, option, pageTitle, pointSelect, restoreTabs, unusualChange } from "../parts.js";
-import { definePage } from "../routes.js";
+import { address, definePage } from "../routes.js";
 import { table } from "../table.js";
 import { t } from "../texts.js";
 import "../texts/files.js";
-
-/** The address of this page with another place. */
-function address(vm, place) {
-  return `#/files/${encodeURIComponent(vm)}${toQuery(place)}`;
-}
 
 function below(path, name) {
   return `${path === "/" ? "" : path}/${name}`;
@@ -31,7 +26,7 @@ function guestPath({ drive = "", path = "" }) {
 }
 
 /** Where a search leads. `D:\Shares\` opens that folder, and `D:\Shares\budget` searches in it. */
-function searchPlace(/** @type {Record<string, string>} */ { point, disk, volume, path }, typed) {
+function searchPlace(/** @type {{ point: string, disk: number, volume: string, path: string }} */ { point, disk, volume, path }, typed) {
   const [, folder, name] = typed.match(/^"?([a-z]:(?:.*[\\/])?)(.*?)"?$/i) ?? [];
   return folder ? { point, path: folder, name } : { point, disk, volume, path, name: typed };
 }
@@ -77,7 +72,7 @@ function ontoHost(places) {
 function crumbs(vm, place, drive) {
   const { point, disk, volume, path } = place;
   const parts = (disk && path ? path : "").split("/").filter(Boolean);
-  const link = (text, to) => [h("a", { href: address(vm, to) }, text), " / "];
+  const link = (text, to) => [h("a", { href: address("files", { vm, ...to }) }, text), " / "];
   return h(
     "p",
     { class: "crumbs" },
@@ -88,7 +83,7 @@ function crumbs(vm, place, drive) {
 }
 
 function volumeTable(vm, point, /** @type {Api.GuestVolume[]} */ volumes) {
-  const open = (one) => address(vm, { point, disk: one.disk, volume: one.volume, path: "/" });
+  const open = (one) => address("files", { vm, point, disk: one.disk, volume: one.volume, path: "/" });
   const title = (one) => volumeName(one, one.file_system?.label);
   return table(
     [
@@ -110,7 +105,7 @@ function entryTable(vm, /** @type {(Api.FileEntry & Partial<Api.SearchMatch>)[]}
   const actions = !showPath && (runs || may("admin")) && ((selected) => [runs && intoVm(selected.map(placeOf), runs), may("admin") && ontoHost(selected.map(placeOf))]);
   const name = (entry) => {
     const text = showPath ? guestPath(entry) : entry.name;
-    if (entry.kind === "directory") return h("a", { class: "name", href: address(vm, placeOf(entry)) }, `${text}/`);
+    if (entry.kind === "directory") return h("a", { class: "name", href: address("files", { vm, ...placeOf(entry) }) }, `${text}/`);
     return h("span", { class: "name" }, text, entry.target && h("span", { class: "quiet" }, ` → ${entry.target}`));
   };
   return table(
@@ -125,16 +120,15 @@ function entryTable(vm, /** @type {(Api.FileEntry & Partial<Api.SearchMatch>)[]}
   );
 }
 
-export const files = definePage({
-  async load({ vm }, query) {
+export const files = definePage("files", {
+  async load({ vm, ...chosen }) {
     const { vm: found, points: backups, ways_back = [], latest_point_id, safer_point_id, host_features: features, restoring_guest } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
     const points = [...backups, ...ways_back];
     const name = found?.name ?? points[0]?.vm_name ?? vm;
     if (!may("restore-operator") || points.length === 0) return { name, points };
     const change = found?.unusual_change;
-    /** @type {Record<string, string>} */
-    const place = { point: safer_point_id ?? latest_point_id, ...Object.fromEntries(query) };
-    const call = query.get("name") ? "/files/search" : "/files";
+    const place = { ...chosen, point: chosen.point || (safer_point_id ?? latest_point_id) };
+    const call = chosen.name ? "/files/search" : "/files";
     // A mistyped drive or folder leaves the search field in place.
     const refusal = (error) => (place.path && error.status === 400 ? { trouble: error.message } : Promise.reject(error));
     /** @type {Api.PointFiles & { alone?: boolean }} */
@@ -157,16 +151,16 @@ export const files = definePage({
     if (!may("restore-operator")) return [title, h("p", null, t("notAllowed"))];
     if (points.length === 0) return [title, h("p", null, t("noPoints"))];
     const { point, disk, volume, path, name: wanted } = place;
-    const other = (event) => (location.hash = address(vm, { ...place, point: event.target.value, after: "" }));
+    const other = (event) => (location.hash = address("files", { vm, ...place, point: event.target.value, after: "" }));
     const input = h("input", { type: "search", name: "search", placeholder: t("searchFiles"), "aria-label": t("searchFiles"), value: wanted ?? "" });
     const search = (event) => {
       event.preventDefault();
-      location.hash = address(vm, searchPlace(place, input.value.trim()));
+      location.hash = address("files", { vm, ...searchPlace(place, input.value.trim()) });
     };
     const placeOf = (entry) =>
       wanted ? { point, disk: entry.disk, volume: entry.volume, path: entry.path } : { point, disk, volume, path: below(looked.path, entry.name) };
     const rows = wanted ? looked.found : looked.entries;
-    const pageLink = (text, after) => h("a", { class: "button", href: address(vm, { ...place, after }) }, text);
+    const pageLink = (text, after) => h("a", { class: "button", href: address("files", { vm, ...place, after }) }, text);
     const isPart = Boolean(place.after || looked.next);
     const pages = isPart && h("p", { class: "buttons" }, place.after && pageLink(t("files.firstPage"), ""), looked.next && pageLink(wanted ? t("files.searchOn") : t("files.nextEntries"), looked.next));
     const notes = [

@@ -34,7 +34,7 @@ function form(link) {
   return h("form", { onsubmit: submit }, field(t("name"), name), field(t("setup.password"), password), field(t("setup.passwordAgain"), again), refused, create);
 }
 
-export const firstUser = definePage({
+export const firstUser = definePage("firstUser", {
   load: () => ask("GET", "/session").catch(() => ({})),
   render: ({ has_users: used, session }, { link }) => [
     h("h1", null, t("setup.welcome")),

@@ -34,11 +34,11 @@ const CONDITIONS = {
 
 /** @typedef {Partial<Api.GroupDetails> & Api.HostList & { ticked: string[] }} GroupFormData */
 
-export const groupForm = definePage({
-  async load({ group }, query) {
+export const groupForm = definePage("groupForm", {
+  async load({ group, vm: chosen }) {
     const [found, { hosts }] = await Promise.all([ask("GET", group ? `/groups/${encodeURIComponent(group)}` : "/groups"), ask("GET", "/hosts")]);
     if (group) return { ...found, hosts, ticked: found.listed.map((vm) => vm.vm) };
-    const asked = await Promise.all(query.getAll("vm").map((vm) => ask("GET", `/vms/${encodeURIComponent(vm)}`)));
+    const asked = await Promise.all(chosen.map((vm) => ask("GET", `/vms/${encodeURIComponent(vm)}`)));
     const ticked = asked.flatMap(({ vm }) => vm?.vm ?? []);
     // The first group protects everything, unless it is made for some VMs.
     const patterns = found.groups.length === 0 && ticked.length === 0 ? ["*"] : [];

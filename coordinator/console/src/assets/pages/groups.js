@@ -9,7 +9,7 @@ import { isOpen, jobTable, startTime, updateJob } from "../job-parts.js";
 import { action, badge, card, condition, empty, facts, kindTag, may, me, menu, option, pageTitle, recoverLink, vmName, when } from "../parts.js";
 import { describeObjectives, recoveryColumns } from "../recovery.js";
 import { describeRetention, retentionTimeline } from "../retention-picker.js";
-import { definePage, frame } from "../routes.js";
+import { address, definePage, frame } from "../routes.js";
 import { resultCounts, retryButton, runPage, runTable, skippedVms } from "../run-parts.js";
 import { loadStatistics, statistics } from "../statistics.js";
 import { table } from "../table.js";
@@ -74,7 +74,7 @@ function lastResult(/** @type {Api.GroupRun} */ run) {
   return [h("a", { href: runPage(run) }, startTime(run.started_unix_ms)), h("span", { class: "next" }, resultCounts(run.counts, run))];
 }
 
-export const groups = definePage({
+export const groups = definePage("groups", {
   topics: ["groups", "vms", "jobs"],
   load: () => ask("GET", "/groups"),
   render({ groups: listed, last_runs: lastRuns, at_risk: atRisk }) {
@@ -119,7 +119,7 @@ function pause(/** @type {Api.Group} */ group) {
   return group.paused_by ? action(t("resume"), set(false), { done: t("resumed") }) : action(t("pause"), set(true), { done: t("pausedNow") });
 }
 
-export const group = definePage({
+export const group = definePage("group", {
   topics: ["groups", "vms", "points", "jobs"],
   async load({ group: wanted }) {
     const members = toQuery({ group: wanted, limit: MEMBERS });
@@ -133,11 +133,11 @@ export const group = definePage({
     const { policy } = shown;
     const running = jobs.filter(isOpen).sort((a, b) => Number(a.state === "pending") - Number(b.state === "pending"));
     const latest = [...running, ...jobs.filter((job) => !isOpen(job))].slice(0, JOBS);
-    const jobCard = latest.length > 0 && card(h("a", { href: `#/jobs${toQuery({ group: shown.name })}` }, t("latestJobs")), jobTable(latest, { label: t("latestJobs") }));
+    const jobCard = latest.length > 0 && card(h("a", { href: address("jobs", { group: shown.name }) }, t("latestJobs")), jobTable(latest, { label: t("latestJobs") }));
     const more = menu(t("more"), [
       pause(shown),
       runNow(shown, t("groups.retryFailed"), { failed_only: true }),
-      may("restore-operator") && retention.points > 0 && [h("a", { href: `#/restore?group=${shown.group_id}` }, t("restoreMany")), action(t("testRestore"), () => testRestore({ group: shown.group_id }))],
+      may("restore-operator") && retention.points > 0 && [h("a", { href: address("restoreMany", { group: shown.group_id }) }, t("restoreMany")), action(t("testRestore"), () => testRestore({ group: shown.group_id }))],
       may("admin") && action(t("delete"), () => remove(shown, retention.points)),
     ]);
     return [
@@ -156,8 +156,8 @@ export const group = definePage({
         shown.skipped_runs > 0 && [t("skipped"), shown.skipped_runs],
       ]),
       h("div", null, running.length > 0 && jobCard),
-      pastRuns.length > 0 && card(h("a", { href: `#/runs${toQuery({ group: shown.name })}` }, t("run.latest")), runTable(pastRuns, { label: t("run.latest"), named: false })),
-      card(t("membersNow", { n: shown.workloads.length }), memberTable(vms), shown.workloads.length > MEMBERS && h("p", null, h("a", { href: `#/vms${toQuery({ group: shown.name })}` }, t("showAll", { n: shown.workloads.length })))),
+      pastRuns.length > 0 && card(h("a", { href: address("runs", { group: shown.name }) }, t("run.latest")), runTable(pastRuns, { label: t("run.latest"), named: false })),
+      card(t("membersNow", { n: shown.workloads.length }), memberTable(vms), shown.workloads.length > MEMBERS && h("p", null, h("a", { href: address("vms", { group: shown.name }) }, t("showAll", { n: shown.workloads.length })))),
       h(
         "div",
         { class: "cards halves" },

@@ -8,7 +8,7 @@ import { bytes } from "../format.js";
 import { GUEST_PREFIX, addGuest, addHosts, guestVmField, openTokens, replaceHost, tokenList } from "../join.js";
 import { action, badge, card, empty, facts, may, option, pageTitle, problem, vmName, when } from "../parts.js";
 import { quantity } from "../quantity.js";
-import { definePage, frame } from "../routes.js";
+import { address, definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
 import { t, word } from "../texts.js";
@@ -18,7 +18,7 @@ const MAX_WAITS = 10;
 
 const path = (host) => /** @type {const} */ (`/hosts/${encodeURIComponent(host.name)}`);
 const isDraining = (/** @type {Api.Host} */ host) => host.state.endsWith("leaving");
-const vmsOf = (/** @type {Api.Host} */ host) => h("a", { href: `#/vms?host=${encodeURIComponent(host.name)}` }, host.vms);
+const vmsOf = (/** @type {Api.Host} */ host) => h("a", { href: address("vms", { host: host.name }) }, host.vms);
 const heard = (/** @type {Api.Host} */ host) => (host.last_heard_unix_ms ? when(host.last_heard_unix_ms) : t("hosts.notHeard"));
 
 function state(/** @type {Api.Host} */ host) {
@@ -45,7 +45,7 @@ async function editLimits(/** @type {Api.Host[]} */ hosts) {
   if (await dialog({ title, text: t("hosts.limitsText"), content: fields.map((one) => one.element), yes: t("save"), submit })) frame.reload();
 }
 
-export const hosts = definePage({
+export const hosts = definePage("hosts", {
   topics: ["hosts", "vms", "jobs", "alarms"],
   async load() {
     const [list, tokens] = await Promise.all([ask("GET", "/hosts"), openTokens("node")]);
@@ -131,7 +131,7 @@ function maintenance(/** @type {Api.Host} */ host, linked) {
   );
 }
 
-export const host = definePage({
+export const host = definePage("host", {
   topics: hosts.topics,
   async load({ host: name }) {
     const [{ hosts: all }, { alarms }] = await Promise.all([ask("GET", "/hosts"), ask("GET", "/alarms")]);
@@ -149,7 +149,7 @@ export const host = definePage({
       [t("hosts.hypervisor"), shown.hypervisor],
       [t("hosts.agent"), shown.version],
       [t("vms"), vmsOf(shown)],
-      [t("jobs"), h("a", { href: `#/jobs?host=${encodeURIComponent(shown.name)}` }, shown.jobs)],
+      [t("jobs"), h("a", { href: address("jobs", { host: shown.name }) }, shown.jobs)],
       [t("hosts.lastHeard"), heard(shown)],
       !may("admin") && [t("hosts.limits"), limits(shown)],
     ]),

@@ -22,7 +22,7 @@ function loadTimeline(job) {
   return ask("GET", `/jobs/${encodeURIComponent(job)}/timeline`).catch(() => NO_TIMELINE);
 }
 
-export const job = definePage({
+export const job = definePage("job", {
   topics: ["jobs"],
   async load({ job: wanted }) {
     const [found, timeline] = await Promise.all([ask("GET", `/jobs/${encodeURIComponent(wanted)}`), loadTimeline(wanted)]);

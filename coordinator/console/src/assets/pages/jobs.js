@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { choice, filterForm, pager, searchBox } from "../filters.js";
 import { cancelJobs, jobTable, mayCancel, updateJob } from "../job-parts.js";
 import { action, empty, failure, may, pageTitle, tabs } from "../parts.js";
-import { definePage } from "../routes.js";
+import { address, definePage } from "../routes.js";
 import { t, word } from "../texts.js";
 import { backUpAll } from "../vm-actions.js";
 
@@ -19,30 +19,30 @@ function actions(/** @type {Api.Job[]} */ selected) {
   return [running.length > 0 && action(t("cancel"), () => cancelJobs(running)), vms.length > 0 && action(t("tryAgain"), () => backUpAll(vms))];
 }
 
-export const jobs = definePage({
+export const jobs = definePage("jobs", {
   topics: ["jobs"],
-  async load(_, query) {
+  async load(parameters) {
     // An unknown VM in the address must not take the filters away.
-    const refused = (error) => (query.has("vm") ? { jobs: [], error } : Promise.reject(error));
-    const found = await ask("GET", `/jobs${toQuery({ ...Object.fromEntries(query), limit: ROWS })}`).catch(refused);
-    if (query.get("state") !== "failed") return found;
+    const refused = (error) => (parameters.vm ? { jobs: [], error } : Promise.reject(error));
+    const found = await ask("GET", `/jobs${toQuery({ ...parameters, limit: ROWS })}`).catch(refused);
+    if (parameters.state !== "failed") return found;
     const { failures } = await ask("GET", "/failures").catch(() => ({ failures: 0 }));
     if (failures > 0) await ask("POST", "/failures/seen").then(watchers.looked, () => {});
     return found;
   },
   job: (data, news) => updateJob(data.jobs, news),
-  render({ jobs: listed, has_more: hasMore, filters, error }, _, query) {
-    const wanted = Object.fromEntries([...query].filter(([name]) => name !== "offset"));
-    const tab = ([state, text]) => [text, `#/jobs${toQuery({ ...wanted, state })}`, state === (wanted.state ?? "")];
-    const kind = choice(query, "kind", t("anyKind"), KINDS, { text: (one) => word("type", one) });
+  render({ jobs: listed, has_more: hasMore, filters, error }, parameters) {
+    const wanted = { ...parameters, offset: 0 };
+    const tab = ([state, text]) => [text, address("jobs", { ...wanted, state }), state === wanted.state];
+    const kind = choice(parameters, "kind", t("anyKind"), KINDS, { text: (one) => word("type", one) });
     return [
       pageTitle(t("jobs"), h("a", { class: "button", href: `/api/v1/jobs${toQuery({ ...wanted, format: "csv" })}`, download: "" }, "CSV")),
       tabs([["", t("anyState")], ["running", t("runningOnly")], ["failed", t("failedOnly")], ["completed", t("completed")], ["completed with warnings", t("job.withWarnings")], ["cancelled", t("job.cancelled")]].map(tab)),
-      filterForm(query, filters, searchBox(query, t("search")), kind, choice(query, "days", t("anyTime"), ["1", "7", "30"], { text: (n) => t("days", { n: Number(n) }), label: t("timeSpan") })),
-      wanted.vm && h("p", null, h("a", { href: `#/jobs${toQuery({ ...wanted, vm: "" })}` }, t("job.allVms"))),
+      filterForm(parameters, filters, searchBox(parameters, t("search")), kind, choice(parameters, "days", t("anyTime"), ["1", "7", "30"], { text: (n) => t("days", { n: Number(n) }), label: t("timeSpan") })),
+      wanted.vm && h("p", null, h("a", { href: address("jobs", { ...wanted, vm: "" }) }, t("job.allVms"))),
       error && failure(error),
       listed.length === 0 ? empty(t("noJobs")) : jobTable(listed, { label: t("jobs"), actions: may("operator") && actions }),
-      pager(query, { pageSize: ROWS, count: listed.length, hasMore }),
+      pager(parameters, { pageSize: ROWS, count: listed.length, hasMore }),
     ];
   },
 });

@@ -144,7 +144,7 @@ function secondFactor(/** @type {Api.SecondFactorOffer} */ { on, secret, picture
   ];
 }
 
-export const account = definePage({
+export const account = definePage("account", {
   load: () => ask("GET", "/second-factor").catch((error) => ({ error })),
   render(factor) {
     if (factor.error) return [h("h1", null, me.name), failure(factor.error)];

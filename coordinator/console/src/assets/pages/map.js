@@ -5,7 +5,7 @@ import { h } from "../dom.js";
 import { bytes, compareNames } from "../format.js";
 import { followed, isOpen, jobHosts, jobPage, jobProgress, jobState, jobType, updateJob } from "../job-parts.js";
 import { badge, card, firstSteps, pageTitle, severity, vmPage, when } from "../parts.js";
-import { definePage } from "../routes.js";
+import { address, definePage } from "../routes.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
 import { t, word } from "../texts.js";
@@ -18,7 +18,7 @@ const MOVE_ANIMATION_MS = 900;
 /** A migration and the end of the attempt that it interrupted are recorded at most this far apart. */
 const MOVE_TOLERANCE_MS = 60000;
 
-export const map = definePage({
+export const map = definePage("map", {
   topics: ["vms", "hosts", "jobs", "points"],
   async load() {
     const [found, { jobs: recent }] = await Promise.all([ask("GET", "/map"), ask("GET", "/jobs?days=1")]);
@@ -45,7 +45,7 @@ export const map = definePage({
 
 function hostCard(/** @type {Api.MappedHost} */ { host, vms: listed, total }, running, isLarge) {
   const vms = listed.filter((vm, place) => !isLarge || place < FEW_VMS || running.has(vm.vm));
-  const list = `#/vms?host=${encodeURIComponent(host.name)}`;
+  const list = address("vms", { host: host.name });
   const sorted = vms.toSorted((a, b) => running.has(b.vm) - running.has(a.vm) || compareNames(a.name, b.name));
   return h(
     "section",

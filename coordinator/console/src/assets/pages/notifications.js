@@ -53,7 +53,7 @@ function fileTable(/** @type {Api.AlertReceiver[]} */ receivers) {
   return [h("h2", null, t("receiver.inFile")), h("p", { class: "quiet" }, t("receiver.inFileText")), table(columns, receivers, { label: t("receiver.inFile"), key: (one) => one.name })];
 }
 
-export const notifications = definePage({
+export const notifications = definePage("notifications", {
   topics: ["receivers", "alarms"],
   load: () => ask("GET", "/alerts"),
   render({ receivers, stored = [] }) {

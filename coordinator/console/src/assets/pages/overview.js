@@ -7,7 +7,7 @@ import { bytes } from "../format.js";
 import { isOpen, jobHosts, jobPage, jobState, jobStatus, jobSubject, jobType, updateJob } from "../job-parts.js";
 import { helpLink } from "../manual.js";
 import { badge, card, condition, firstSteps, kindTag, may, me, pageTitle, problem, recoverLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
-import { definePage } from "../routes.js";
+import { address, definePage } from "../routes.js";
 import { fabricRecovery, recoveryColumns } from "../recovery.js";
 import { remedyButtons } from "../remedies.js";
 import { dayStrip, resultCounts, runTable, zone } from "../run-parts.js";
@@ -30,7 +30,7 @@ async function loadTrends(total) {
   return trends.found;
 }
 
-export const overview = definePage({
+export const overview = definePage("overview", {
   topics: ["vms", "points", "jobs", "groups", "alarms", "hosts", "targets", "standbys"],
   async load() {
     const [found, recentRuns] = await Promise.all([ask("GET", "/overview"), ask("GET", `/runs/summary${toQuery({ zone })}`).catch(() => null)]);
@@ -49,7 +49,7 @@ export const overview = definePage({
       "p",
       { class: "buttons" },
       may("admin") && data.counts["no-group"] === data.at_risk && data.counts.protected === 0 && h("a", { class: "button primary", href: "#/groups/new" }, t("overview.newGroup")),
-      data.at_risk > shown.length && h("a", { href: "#/vms?sort=condition" }, t("showAll", { n: data.at_risk })),
+      data.at_risk > shown.length && h("a", { href: address("vms", { sort: "condition" }) }, t("showAll", { n: data.at_risk })),
     );
     return [
       answer(data),
@@ -61,7 +61,7 @@ export const overview = definePage({
       h(
         "div",
         { class: "cards" },
-        data.trends?.protection.length > 0 && [card(h("a", { href: "#/report" }, t("overview.protection")), protectionChart(data.trends.protection)), card(h("a", { href: "#/vms?sort=newest" }, t("overview.rpo")), rpoChart(data.trends))],
+        data.trends?.protection.length > 0 && [card(h("a", { href: "#/report" }, t("overview.protection")), protectionChart(data.trends.protection)), card(h("a", { href: address("vms", { sort: "newest" }) }, t("overview.rpo")), rpoChart(data.trends))],
         room,
       ),
       h("div", { class: "cards" }, runningCard(data), !isAlarming && alarmCard(data), data.moves?.length > 0 && card(h("a", { href: "#/map" }, t("moves")), moveList(data.moves))),
@@ -105,7 +105,7 @@ function runsCard(/** @type {Api.RunSummary} */ { counts, runs, days }) {
 function runningCard(/** @type {Api.Overview} */ { jobs, jobs_running: total }) {
   const running = jobs.filter(isOpen).slice(0, MAX_CARD_ROWS);
   const row = (job) => h("li", { "data-key": job.job_id }, h("div", { class: "spread" }, h("a", { href: jobPage(job), class: "name" }, jobSubject(job)), h("span", { class: "quiet" }, `${jobType(job)} · ${jobHosts(job).join(" → ")}`)), jobStatus(job) ?? jobState(job));
-  const more = total > MAX_CARD_ROWS && h("p", null, h("a", { href: "#/jobs?state=running" }, t("showAll", { n: total })));
+  const more = total > MAX_CARD_ROWS && h("p", null, h("a", { href: address("jobs", { state: "running" }) }, t("showAll", { n: total })));
   return running.length > 0 && card(h("a", { href: "#/jobs" }, t("running")), h("ul", { class: "rows" }, running.map(row)), more);
 }
 
@@ -137,7 +137,7 @@ function protectedCard(/** @type {Api.Overview} */ { protected: vms = [], counts
     ...recoveryColumns(),
     { title: "", cell: (vm) => recoverLink(vm) },
   ];
-  const more = counts.protected > vms.length && h("p", null, h("a", { href: "#/vms?condition=protected" }, t("showAll", { n: counts.protected })));
+  const more = counts.protected > vms.length && h("p", null, h("a", { href: address("vms", { condition: "protected" }) }, t("showAll", { n: counts.protected })));
   const label = t("condition.protected");
   return vms.length > 0 && card(label, table(columns, vms, { label, key: (vm) => vm.vm }), more);
 }

@@ -6,7 +6,7 @@ import { h } from "../dom.js";
 import { searchBox } from "../filters.js";
 import { instant } from "../format.js";
 import { LADDER, action, actor, badge, changedValues, copyable, field, me, option, pageTitle, prose, say, when } from "../parts.js";
-import { definePage, frame } from "../routes.js";
+import { address, definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 import { t, word } from "../texts.js";
 import "../texts/people.js";
@@ -107,7 +107,7 @@ function loginOf(/** @type {Api.User} */ user) {
   return user.second_factor ? t("passwordAndCode") : t("passwordOnly");
 }
 
-export const people = definePage({
+export const people = definePage("people", {
   topics: ["people"],
   async load() {
     const parts = await Promise.all([ask("GET", "/users"), ask("GET", "/tokens"), ask("GET", "/groups")]);
@@ -175,15 +175,15 @@ export const people = definePage({
   },
 });
 
-export const audit = definePage({
+export const audit = definePage("audit", {
   topics: ["people", "jobs", "groups"],
-  load: (_, query) => ask("GET", `/audit${toQuery({ before: query.get("before") ?? "", search: query.get("search") ?? "" })}`),
-  render({ entries, has_more: hasMore }, _, query) {
-    const search = query.get("search") ?? "";
+  load: (parameters) => ask("GET", `/audit${toQuery(parameters)}`),
+  render({ entries, has_more: hasMore }, parameters) {
+    const { search } = parameters;
     const last = entries.at(-1)?.number;
     return [
       pageTitle(t("audit"), h("a", { class: "button", href: "/api/v1/audit?format=csv", download: "" }, "CSV")),
-      h("form", { class: "filters", role: "search", onsubmit: (event) => event.preventDefault() }, searchBox(query, t("searchAudit"))),
+      h("form", { class: "filters", role: "search", onsubmit: (event) => event.preventDefault() }, searchBox(parameters, t("searchAudit"))),
       entries.length === 0 && h("p", { class: "quiet" }, search ? t("noRows") : t("noEntries")),
       entries.length > 0 &&
         table(
@@ -197,7 +197,7 @@ export const audit = definePage({
           entries,
           { label: t("audit"), key: (entry) => entry.number },
         ),
-      hasMore && h("p", null, h("a", { href: `#/audit${toQuery({ before: last, search })}` }, t("older"))),
+      hasMore && h("p", null, h("a", { href: address("audit", { before: last, search }) }, t("older"))),
     ];
   },
 });

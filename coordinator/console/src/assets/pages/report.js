@@ -6,7 +6,8 @@ import { h } from "../dom.js";
 import { choice, filter } from "../filters.js";
 import { day, duration, moment } from "../format.js";
 import { actor, badge, card, changedValues, condition, failure, field, kindTag, pageTitle, tabs, vmName } from "../parts.js";
-import { definePage } from "../routes.js";
+/** @import { PARAMETERS } from "../parameters.js" */
+import { address, definePage } from "../routes.js";
 import { describeObjectives, recoveryColumns } from "../recovery.js";
 import { describeRetention } from "../retention-picker.js";
 import { table } from "../table.js";
@@ -92,19 +93,18 @@ function proven(/** @type {Api.VmProtection} */ vm) {
   return vm.proven_unix_ms ? badge("good", day(vm.proven_unix_ms)) : h("span", { class: "quiet" }, t("none"));
 }
 
-/** The address of the report that the page's query asks for. Both of its days belong to the period. */
-function address(query, format = "") {
-  const { month, days, from, to } = Object.fromEntries(query);
+/** The address of the report that the page's parameters ask for. Both of its days belong to the period. */
+function reportPath(/** @type {typeof PARAMETERS.report} */ { month, days, from, to }, format = "") {
   const time = (text, clock) => text && new Date(`${text}T${clock}`).getTime();
   return /** @type {const} */ (`/report${toQuery(month ? { month, format } : { days, from_unix_ms: time(from, "00:00"), to_unix_ms: time(to, "24:00"), format })}`);
 }
 
-function periodForm(query, months = []) {
-  const days = ["month", "from", "to"].some((name) => query.has(name)) ? 0 : Number(query.get("days") ?? 30);
-  const date = (name, label) => field(label, h("input", { type: "date", name, value: query.get(name) ?? "", onchange: (event) => filter({ [name]: event.target.value, month: "", days: "" }) }));
+function periodForm(/** @type {typeof PARAMETERS.report} */ parameters, months = []) {
+  const days = parameters.month || parameters.from || parameters.to ? 0 : parameters.days || 30;
+  const date = (/** @type {"from" | "to"} */ name, label) => field(label, h("input", { type: "date", name, value: parameters[name], onchange: (event) => filter(parameters, { [name]: event.target.value, month: "", days: 0 }) }));
   return [
-    tabs(PERIODS.map((count) => [t("days", { n: count }), `#/report?days=${count}`, count === days])),
-    h("div", { class: "filters period" }, date("from", t("report.firstDay")), date("to", t("report.lastDay")), months.length > 0 && choice(query, "month", t("report.months"), months, { label: t("report.months") })),
+    tabs(PERIODS.map((count) => [t("days", { n: count }), address("report", { days: count }), count === days])),
+    h("div", { class: "filters period" }, date("from", t("report.firstDay")), date("to", t("report.lastDay")), months.length > 0 && choice(parameters, "month", t("report.months"), months, { label: t("report.months") })),
   ];
 }
 
@@ -169,11 +169,11 @@ function changeSection(/** @type {Api.ProtectionReport} */ { changes, changes_fr
   return changes && [section(t("report.changes"), columns, changes), from && h("p", null, badge("warn", t("report.changesFrom", { time: moment(from) })))];
 }
 
-export const report = definePage({
-  load: (_, query) => ask("GET", address(query)).catch((error) => (query.size > 0 ? { error } : Promise.reject(error))),
-  render(data, _, query) {
-    const download = (format) => h("a", { class: "button", href: `/api/v1${address(query, format)}`, download: "" }, format.toUpperCase());
-    const head = [pageTitle(t("report.title"), h("button", { type: "button", onclick: () => print() }, t("print")), download("html"), download("csv")), periodForm(query, data.months)];
+export const report = definePage("report", {
+  load: (parameters) => ask("GET", reportPath(parameters)).catch((error) => (Object.values(parameters).some(Boolean) ? { error } : Promise.reject(error))),
+  render(data, parameters) {
+    const download = (format) => h("a", { class: "button", href: `/api/v1${reportPath(parameters, format)}`, download: "" }, format.toUpperCase());
+    const head = [pageTitle(t("report.title"), h("button", { type: "button", onclick: () => print() }, t("print")), download("html"), download("csv")), periodForm(parameters, data.months)];
     if (data.error) return [head, failure(data.error)];
     const [level, sentence] = verdict(data);
     const short = data.from_unix_ms > data.asked_from_unix_ms;

@@ -17,10 +17,10 @@ const TYPING_PAUSE_MS = 300;
 const MAX_LISTED = 100;
 const MODES = ["lost", "copy", "replace"];
 
-export const restoreMany = definePage({
-  async load(_, query) {
-    const group = query.get("group") && (await ask("GET", `/groups/${encodeURIComponent(query.get("group"))}`)).group;
-    return { ...(await ask("GET", "/hosts")), first: group ? group.workloads : query.getAll("vm") };
+export const restoreMany = definePage("restoreMany", {
+  async load({ group: wanted, vm: chosen }) {
+    const group = wanted && (await ask("GET", `/groups/${encodeURIComponent(wanted)}`)).group;
+    return { ...(await ask("GET", "/hosts")), first: group ? group.workloads : chosen };
   },
   render({ hosts, first }) {
     const title = pageTitle(t("restoreMany"));

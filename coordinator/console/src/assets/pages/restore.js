@@ -18,13 +18,13 @@ const BOOT_CHECK_SECONDS = 300;
 
 /** @typedef {Api.VmDetails & Api.HostList & { name: string, point: HTMLSelectElement, lost: boolean }} RestoreSubject */
 
-export const restore = definePage({
+export const restore = definePage("restore", {
   async load({ vm }) {
     const [found, hosts] = await Promise.all([ask("GET", `/vms/${encodeURIComponent(vm)}`), ask("GET", "/hosts")]);
     // A way back comes last, so that it is never chosen by default.
     return { ...found, ...hosts, points: [...found.points, ...(found.ways_back ?? [])] };
   },
-  render(data, { vm: wanted, mode = "" }, query) {
+  render(data, { vm: wanted, mode, point: chosen }) {
     const name = data.vm?.name ?? data.points[0]?.vm_name ?? wanted;
     const title = pageTitle(t("restoreTitle", { vm: name }));
     if (!may("restore-operator")) return [title, h("p", null, t("notAllowed"))];
@@ -33,9 +33,9 @@ export const restore = definePage({
     if (!data.points[0].actions.includes("restore_disk")) location.replace(`#/vms/${encodeURIComponent(wanted)}`);
     if (!data.points.some((one) => one.actions.includes("restore_vm"))) mode = "disk";
     const change = data.vm?.unusual_change;
-    const point = pointSelect(data.points, query.get("point") ?? data.safer_point_id ?? data.latest_point_id);
+    const point = pointSelect(data.points, chosen || (data.safer_point_id ?? data.latest_point_id));
     const subject = { ...data, name, point, lost: !data.vm || data.vm.condition === "gone" };
-    const kinds = h("div", null, restoreTabs(wanted, mode, query.get("point"), data.points));
+    const kinds = h("div", null, restoreTabs(wanted, mode, chosen, data.points));
     point.addEventListener("input", () => fill(kinds, restoreTabs(wanted, mode, point.value, data.points)));
     const standby = data.vm?.standby_host && !me.scoped && h("p", null, data.vm.is_failed_over ? t("restore.failedOver") : t("restore.hasStandby", { host: data.vm.standby_host }), " ", h("a", { href: "#/standbys" }, t("standbys")));
     const rollback = mode === "" && mayRollBack(data.vm) && h("p", null, t("rollback.first"), " ", rollbackButton(wanted, () => point.value));

@@ -6,7 +6,7 @@ import { choice, pager } from "../filters.js";
 import { bytes, date, duration, instant } from "../format.js";
 import { jobTable, updateJob } from "../job-parts.js";
 import { badge, card, condition, empty, facts, pageTitle, tabs, vmName, vmProblem } from "../parts.js";
-import { definePage } from "../routes.js";
+import { address, definePage } from "../routes.js";
 import { dayStrip, resultCounts, retryButton, runDuration, runName, runTable, zone } from "../run-parts.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
@@ -14,39 +14,38 @@ import { t } from "../texts.js";
 
 const ROWS = 50;
 
-export const runs = definePage({
+export const runs = definePage("runs", {
   topics: ["jobs", "groups"],
-  async load(_, query) {
+  async load(parameters) {
     const [page, { days }, { groups }] = await Promise.all([
-      ask("GET", `/runs${toQuery({ ...Object.fromEntries(query), zone, limit: ROWS })}`),
+      ask("GET", `/runs${toQuery({ ...parameters, zone, limit: ROWS })}`),
       ask("GET", `/runs/summary${toQuery({ zone })}`),
       ask("GET", "/groups"),
     ]);
     return { ...page, days, groups: groups.map((group) => group.name) };
   },
-  render({ runs: listed, total, days, groups }, _, query) {
-    const { group = "", day = "", failed = "" } = Object.fromEntries(query);
-    const address = (changes) => `#/runs${toQuery({ group, day, failed, ...changes })}`;
+  render({ runs: listed, total, days, groups }, parameters) {
+    const { group, day, failed } = parameters;
     return [
       pageTitle(
         day ? t("run.ofDay", { day: date(new Date(`${day}T12:00`)) }) : t("runs"),
-        day && h("a", { class: "button", href: address({ day: "" }) }, t("run.allDays")),
+        day && h("a", { class: "button", href: address("runs", { group, failed }) }, t("run.allDays")),
       ),
       dayStrip(days, day),
       tabs([
-        [t("anyState"), address({ failed: "" }), !failed],
-        [t("failedOnly"), address({ failed: "true" }), Boolean(failed)],
+        [t("anyState"), address("runs", { group, day }), !failed],
+        [t("failedOnly"), address("runs", { group, day, failed: true }), failed],
       ]),
-      h("form", { class: "filters", role: "search" }, choice(query, "group", t("anyGroup"), groups)),
+      h("form", { class: "filters", role: "search" }, choice(parameters, "group", t("anyGroup"), groups)),
       listed.length > 0
         ? runTable(listed, { label: t("runs") })
-        : empty(t("run.none"), t(query.size > 0 ? "noMatch" : "run.noneYet")),
-      pager(query, { pageSize: ROWS, count: listed.length, total }),
+        : empty(t("run.none"), t(group || day || failed ? "noMatch" : "run.noneYet")),
+      pager(parameters, { pageSize: ROWS, count: listed.length, total }),
     ];
   },
 });
 
-export const run = definePage({
+export const run = definePage("run", {
   topics: ["jobs"],
   load: ({ run: wanted }) => ask("GET", `/runs/${encodeURIComponent(wanted)}`),
   job: (data, news) => updateJob(data.jobs, news),

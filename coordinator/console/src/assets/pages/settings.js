@@ -63,7 +63,7 @@ async function showPlan(outcome, fileName, request) {
   heading.after(results(plan));
 }
 
-export const settings = definePage({
+export const settings = definePage("settings", {
   load: async () => ({}),
   render() {
     if (!may("admin")) return [pageTitle(t("settings")), h("p", null, t("notAllowed"))];

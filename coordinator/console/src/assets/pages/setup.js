@@ -107,7 +107,7 @@ const STEPS = [
   ["setup.copy", copies],
 ];
 
-export const setup = definePage({
+export const setup = definePage("setup", {
   topics: ["hosts", "vms", "groups", "jobs", "points", "receivers", "targets"],
   async load() {
     const [status, overview] = await Promise.all([ask("GET", "/setup"), ask("GET", "/overview")]);

@@ -149,7 +149,7 @@ function policyTable(/** @type {Api.GroupStandbyPolicy[]} */ policies, /** @type
   return [h("h2", null, t("standby.policies")), table(columns, policies, { label: t("standby.policies"), key: (one) => one.group })];
 }
 
-export const standbys = definePage({
+export const standbys = definePage("standbys", {
   topics: ["standbys", "vms", "hosts", "alarms"],
   load: () => ask("GET", "/standbys"),
   render({ standbys: all, policies, uncovered = [] }) {

@@ -70,7 +70,7 @@ function maintenance(/** @type {StorageNode} */ node, /** @type {StorageNode[]} 
   );
 }
 
-export const storageNode = definePage({
+export const storageNode = definePage("storageNode", {
   topics: ["storage", "alarms", "points"],
   async load({ node: name }) {
     const [{ nodes, placement }, { alarms }] = await Promise.all([loadNodes(), ask("GET", "/alarms")]);

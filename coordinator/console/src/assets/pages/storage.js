@@ -125,7 +125,7 @@ function coordinatorTable(/** @type {Api.CoordinatorStatus[]} */ coordinators) {
   return [h("h2", null, t("storage.coordinators")), table(columns, coordinators, { label: t("storage.coordinators") })];
 }
 
-export const storage = definePage({
+export const storage = definePage("storage", {
   topics: ["storage", "alarms", "points"],
   async load() {
     // A user who is scoped to groups does not see garbage collection.

@@ -8,7 +8,8 @@ import { bytes, duration, moment } from "../format.js";
 import { action, badge, empty, facts, may, pageTitle, problem, say, when } from "../parts.js";
 import { describeRetention } from "../retention-picker.js";
 import { askingAboutRisk } from "../risk.js";
-import { definePage, frame } from "../routes.js";
+/** @import { PARAMETERS } from "../parameters.js" */
+import { address, definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
 import { addDisk, addTarget, editPolicy, editTarget, probeResult, removePolicy, scheduleText, targetPath } from "../target-forms.js";
@@ -34,7 +35,7 @@ async function add() {
   if (added) location.hash = `#${targetPath(added.target.name)}`;
 }
 
-export const targets = definePage({
+export const targets = definePage("targets", {
   topics: ["targets", "alarms"],
   load: () => ask("GET", "/targets"),
   render({ targets: all }) {
@@ -90,7 +91,7 @@ function repositories(/** @type {Api.Target} */ target) {
   return [heading(t("targets.disks"), may("admin") && change(t("targets.addDisk"), () => addDisk(target))), table(columns, target.repositories, { label: t("targets.disks"), key: (one) => one.identity })];
 }
 
-const restoreLink = (vm, point) => may("restore-operator") && h("a", { class: "button", href: `#/restore/${encodeURIComponent(vm)}${query({ point })}` }, t("restore"));
+const restoreLink = (vm, point) => may("restore-operator") && h("a", { class: "button", href: address("restore", { vm, point }) }, t("restore"));
 
 function activity(/** @type {Api.Target} */ { jobs, retrievals }) {
   const job = (one) => h("li", null, badge("busy", word("targets.job", one.kind)), ` ${one.vm_name} `, h("span", { class: "quiet" }, `${bytes(one.done_bytes)} · ${duration(one.running_ms)}`));
@@ -116,8 +117,8 @@ function deleteCopies(/** @type {Api.Target} */ target, /** @type {Api.OffsitePo
 
 const copyCount = (/** @type {Api.Target} */ target) => sum(target.repositories, "points");
 
-function copies(/** @type {Api.Target} */ target, /** @type {Api.OffsitePointList} */ { points, next }, /** @type {URLSearchParams} */ address) {
-  const vm = address.get("vm") ?? "";
+function copies(/** @type {Api.Target} */ target, /** @type {Api.OffsitePointList} */ { points, next }, /** @type {typeof PARAMETERS.target} */ parameters) {
+  const { vm } = parameters;
   const use = (point) => (point.in_fabric ? restoreLink(point.vm, point.point_id) : may("restore-operator") && change(t("targets.retrieve"), () => retrieve(target, point)));
   /** @type {Column<Api.OffsitePoint>[]} */
   const columns = [
@@ -136,18 +137,18 @@ function copies(/** @type {Api.Target} */ target, /** @type {Api.OffsitePointLis
   };
   const find = (event) => {
     event.preventDefault();
-    location.hash = `#${targetPath(target.name)}${query({ vm: event.target.vm.value.trim() })}`;
+    location.hash = address("target", { target: target.name, vm: event.target.vm.value.trim() });
   };
   const search = h("form", { class: "inline", onsubmit: find }, h("input", { type: "search", name: "vm", value: vm, placeholder: t("workload"), "aria-label": t("workload") }), h("button", { type: "submit" }, t("targets.find")));
   const title = [h("h2", null, t("targets.copies")), copyCount(target) > 0 && search];
 
   if (copyCount(target) > MAX_LOADED_COPIES) {
-    const turn = (text, after) => h("a", { class: "button", href: `#${targetPath(target.name)}${query({ vm, after })}` }, text);
+    const turn = (text, after) => h("a", { class: "button", href: address("target", { target: target.name, vm, after }) }, text);
     return [
       title,
       h("p", { class: "quiet" }, t("targets.paged", { n: copyCount(target) })),
       points.length ? table(columns, points.toSorted((a, b) => a.vm.localeCompare(b.vm) || b.taken_unix_ms - a.taken_unix_ms), options) : h("p", { class: "quiet" }, t("noRows")),
-      h("p", { class: "buttons" }, address.has("after") && turn(t("targets.firstPage"), ""), next && turn(t("next"), next)),
+      h("p", { class: "buttons" }, parameters.after && turn(t("targets.firstPage"), ""), next && turn(t("next"), next)),
     ];
   }
 
@@ -184,17 +185,16 @@ function followJobs(/** @type {Api.Target} */ { jobs, policies: all, retrievals,
   if (isBusy) poll = setTimeout(() => location.hash === page && !document.hidden && frame.reload(), POLL_INTERVAL);
 }
 
-export const target = definePage({
+export const target = definePage("target", {
   topics: ["targets", "alarms", "points"],
-  async load({ target: name }, address) {
+  async load({ target: name, vm, after }) {
     const [found, { alarms }] = await Promise.all([ask("GET", targetPath(name)), ask("GET", "/alarms")]);
-    const vm = address.get("vm") ?? "";
-    const page = { vm, limit: vm ? MAX_ROWS_OF_VM : MAX_ROWS, after: address.get("after") ?? "" };
+    const page = { vm, limit: vm ? MAX_ROWS_OF_VM : MAX_ROWS, after };
     const listed = await ask("GET", `${targetPath(name)}/points${query(copyCount(found) > MAX_LOADED_COPIES ? page : {})}`);
     followJobs(found);
     return { target: found, listed, alarms: alarms.filter((alarm) => alarm.object === `target/${name}`) };
   },
-  render: ({ target: shown, listed, alarms }, _, search) => [
+  render: ({ target: shown, listed, alarms }, parameters) => [
     pageTitle(shown.name, operations(shown)),
     alarms.length ? alarms.map(({ what, next, remedies }) => problem({ level: "bad", what, next, remedies })) : shown.failure && problem({ level: "bad", what: shown.failure }),
     lossWarnings(shown.copy_loss),
@@ -209,6 +209,6 @@ export const target = definePage({
     repositories(shown),
     activity(shown),
     policies(shown),
-    copies(shown, listed, search),
+    copies(shown, listed, parameters),
   ],
 });

@@ -9,7 +9,8 @@ import { bytes, date, day, moment, relative } from "../format.js";
 import { jobTable, updateJob } from "../job-parts.js";
 import { action, backUp, badge, card, condition, diskName, empty, facts, filesLink, id, kindTag, may, menu, offers, omissions, pageTitle, problem, restoreLink, screenshot, streamLink, unusualChange, vmProblem, when } from "../parts.js";
 import { failOver, mayRollBack, rollbackButton } from "../remedies.js";
-import { definePage } from "../routes.js";
+/** @import { PARAMETERS } from "../parameters.js" */
+import { address, definePage } from "../routes.js";
 import { editVmPolicy } from "../policy-form.js";
 import { vmRecovery } from "../recovery.js";
 import { loadStatistics, statistics } from "../statistics.js";
@@ -33,7 +34,7 @@ async function loadStandby(/** @type {Api.Vm} */ found) {
   return { standby, failsOver: isLost && may("restore-operator") && Boolean(standby?.point_id) && ["ready", "held", "lagging", "misplaced", "orphaned"].includes(standby.state) };
 }
 
-export const vm = definePage({
+export const vm = definePage("vm", {
   topics: ["vms", "points", "jobs", "groups", "targets", "hosts", "standbys"],
   async load({ vm: wanted }) {
     // Users who are scoped to groups are not shown holds, locks and deleted points.
@@ -47,7 +48,8 @@ export const vm = definePage({
     return { ...found, ...numbers, ...(await loadStandby(found.vm)), kept: new Map(kept.map((one) => [one.point?.point_id, one])), deleted: deleted.filter((one) => one.state === "deleted") };
   },
   job: (data, news) => updateJob(data.jobs, news),
-  render(data, { vm: wanted }, query) {
+  render(data, parameters) {
+    const wanted = parameters.vm;
     const { vm: found, points, jobs, deleted } = data;
     const name = found?.name ?? points[0]?.vm_name ?? wanted;
     const hasDisks = found && found.disks.length + found.excluded_disks.length > 0;
@@ -74,11 +76,11 @@ export const vm = definePage({
       points.length > 0 && !replays && wayBack(found ?? points[0], data.latest_point_id ?? points[0].point_id, name),
       found && vmRecovery(found),
       found && windowCard(found),
-      h("div", { class: "cards" }, points.length > 0 && calendarCard(points, query), hasDisks && !onlyDisk && diskCard(found, offers(found, "exclude_disk")), found?.proof && (found.proof.result === "failed" || screenshot(found)) && testCard(found)),
-      points.length > 0 ? pointCard(data, wanted, query) : empty(t("noPoints"), t("noPointsNext")),
+      h("div", { class: "cards" }, points.length > 0 && calendarCard(points, parameters), hasDisks && !onlyDisk && diskCard(found, offers(found, "exclude_disk")), found?.proof && (found.proof.result === "failed" || screenshot(found)) && testCard(found)),
+      points.length > 0 ? pointCard(data, parameters) : empty(t("noPoints"), t("noPointsNext")),
       data.ways_back?.length > 0 && waysBackCard(data, wanted),
       deleted.length > 0 && deletedCard(deleted),
-      jobs.length > 0 && card(h("a", { href: `#/jobs${toQuery({ vm: wanted })}` }, t("latestJobs")), jobTable(jobs.slice(0, JOB_ROWS), { label: t("latestJobs"), named: false })),
+      jobs.length > 0 && card(h("a", { href: address("jobs", { vm: wanted }) }, t("latestJobs")), jobTable(jobs.slice(0, JOB_ROWS), { label: t("latestJobs"), named: false })),
       statistics(data),
     ];
   },
@@ -96,7 +98,7 @@ function wayBack(/** @type {Api.Vm | Api.RecoveryPoint} */ subject, point, name)
 
 function changeNotice(/** @type {Api.Vm} */ vm) {
   const { vm: key, unusual_change: change } = vm;
-  const restoreHeld = may("restore-operator") && h("a", { class: "button", href: `#/restore/${encodeURIComponent(key)}?point=${change.held_point_id}` }, t("vm.restoreHeld"));
+  const restoreHeld = may("restore-operator") && h("a", { class: "button", href: address("restore", { vm: key, point: change.held_point_id }) }, t("vm.restoreHeld"));
   return unusualChange(change, { next: t("vm.checkFiles"), actions: [mayRollBack(vm) && rollbackButton(key, change.held_point_id), restoreHeld, may("admin") && action(t("clearChange"), () => clearChange(key))] });
 }
 
@@ -119,12 +121,12 @@ function moreMenu(/** @type {Api.VmDetails} */ { vm: found, points }, wanted, pr
   ]);
 }
 
-function calendarCard(/** @type {Api.RecoveryPoint[]} */ points, query) {
-  const back = Math.max(0, Number(query.get("back")) || 0);
+function calendarCard(/** @type {Api.RecoveryPoint[]} */ points, /** @type {typeof PARAMETERS.vm} */ parameters) {
+  const { back } = parameters;
   const hasOlder = Math.min(...points.map((point) => point.taken_unix_ms)) < firstDay(back).getTime();
-  const turn = (to, text, possible) => h("button", { type: "button", disabled: !possible, onclick: () => filter({ back: to, day: "" }) }, text);
+  const turn = (to, text, possible) => h("button", { type: "button", disabled: !possible, onclick: () => filter(parameters, { back: to, day: "" }) }, text);
   const turns = (back > 0 || hasOlder) && h("p", { class: "buttons" }, turn(back + 1, t("earlier"), hasOlder), turn(back - 1, t("later"), back > 0));
-  return card(t("calendar"), calendar(points, query.get("day"), (chosen) => filter({ day: chosen }), back), turns);
+  return card(t("calendar"), calendar(points, parameters.day, (chosen) => filter(parameters, { day: chosen }), back), turns);
 }
 
 function diskCard(/** @type {Api.Vm} */ found, mayExclude) {
@@ -156,9 +158,9 @@ function testCard(/** @type {Api.Vm} */ found) {
   );
 }
 
-function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPoint> }} */ { points, total_points, kept }, wanted, query) {
-  const chosen = query.get("day");
-  const listed = chosen ? points.filter((point) => day(point.taken_unix_ms) === chosen) : query.has("all") ? points : points.slice(0, POINT_ROWS);
+function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPoint> }} */ { points, total_points, kept }, /** @type {typeof PARAMETERS.vm} */ parameters) {
+  const { vm: wanted, day: chosen } = parameters;
+  const listed = chosen ? points.filter((point) => day(point.taken_unix_ms) === chosen) : parameters.all ? points : points.slice(0, POINT_ROWS);
   const isHeld = (point) => Boolean(kept.get(point.point_id)?.held_by);
   const actions = (selected) => [
     action(t("verify"), () => verify(selected)),
@@ -184,7 +186,7 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
     t("vm.points"),
     may("admin") && h("p", { class: "quiet" }, t("vm.pointsHint")),
     table(columns, listed, { label: t("vm.points"), key: (point) => point.point_id, name: (point) => moment(point.taken_unix_ms), actions: may("operator") && actions }),
-    listed.length < points.length && h("p", null, h("button", { type: "button", class: "flat", onclick: () => filter({ day: "", all: true }) }, t("showAll", { n: points.length }))),
+    listed.length < points.length && h("p", null, h("button", { type: "button", class: "flat", onclick: () => filter(parameters, { day: "", all: true }) }, t("showAll", { n: points.length }))),
     points.length < total_points && h("p", { class: "quiet" }, t("vm.morePoints", { n: points.length, total: total_points })),
   );
 }

@@ -6,7 +6,7 @@ import { h } from "../dom.js";
 import { choice, filter, filterForm, pager, searchBox } from "../filters.js";
 import { bytes } from "../format.js";
 import { action, condition, firstSteps, kindTag, may, offers, pageTitle, recoverLink, vmName, when } from "../parts.js";
-import { definePage } from "../routes.js";
+import { address, definePage } from "../routes.js";
 import { recoveryColumns } from "../recovery.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
@@ -23,7 +23,7 @@ function actions(/** @type {Api.Vm[]} */ selected) {
   return [
     runnable.length > 0 && action(t("backUp"), () => backUpAll(runnable)),
     may("restore-operator") && [
-      restorable.length > 0 && h("a", { class: "button", href: `#/restore?${new URLSearchParams(restorable.map(({ vm }) => ["vm", vm]))}` }, t("restoreMany")),
+      restorable.length > 0 && h("a", { class: "button", href: address("restoreMany", { vm: restorable.map(({ vm }) => vm) }) }, t("restoreMany")),
       testable.length > 0 && action(t("testRestore"), () => testRestore({ vms: testable.map(({ vm }) => ({ vm })) }, { mayBoot })),
     ],
     may("admin") && action(t("protect"), () => addToGroup(selected.map(({ vm }) => vm))),
@@ -32,11 +32,11 @@ function actions(/** @type {Api.Vm[]} */ selected) {
   ];
 }
 
-export const vms = definePage({
+export const vms = definePage("vms", {
   topics: ["vms", "points", "groups"],
-  load: (_, query) => ask("GET", `/vms${toQuery({ ...Object.fromEntries(query), limit: ROWS })}`),
-  render({ vms: rows, total, filters }, _, query) {
-    const order = { by: query.get("sort") ?? "name", descending: query.has("descending"), change: (sort, descending) => filter({ sort, descending }) };
+  load: (parameters) => ask("GET", `/vms${toQuery({ ...parameters, limit: ROWS })}`),
+  render({ vms: rows, total, filters }, parameters) {
+    const order = { by: parameters.sort || "name", descending: parameters.descending, change: (sort, descending) => filter(parameters, { sort, descending }) };
     /** @type {Column<Api.Vm>[]} */
     const columns = [
       { title: t("workload"), main: true, sort: "name", cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] },
@@ -52,14 +52,14 @@ export const vms = definePage({
     return [
       pageTitle(t("vms"), may("admin") && [action(t("addMachine"), async () => (await import("../join.js")).addGuest()), action(t("addDatabase"), addDatabase)]),
       filterForm(
-        query,
+        parameters,
         filters,
-        searchBox(query, t("search")),
-        choice(query, "kind", t("anyKind"), ["vm", "machine", "stream", "database"], { text: (name) => word("workload", name) }),
-        choice(query, "condition", t("anyCondition"), CONDITIONS, { text: (name) => word("condition", name) }),
+        searchBox(parameters, t("search")),
+        choice(parameters, "kind", t("anyKind"), ["vm", "machine", "stream", "database"], { text: (name) => word("workload", name) }),
+        choice(parameters, "condition", t("anyCondition"), CONDITIONS, { text: (name) => word("condition", name) }),
       ),
-      rows.length > 0 ? table(columns, rows, { label: t("vms"), key: (vm) => vm.vm, name: (vm) => vm.name, order, actions: may("operator") && actions }) : query.size > 0 ? h("p", null, t("noMatch")) : firstSteps(),
-      pager(query, { pageSize: ROWS, count: rows.length, total }),
+      rows.length > 0 ? table(columns, rows, { label: t("vms"), key: (vm) => vm.vm, name: (vm) => vm.name, order, actions: may("operator") && actions }) : Object.values(parameters).some(Boolean) ? h("p", null, t("noMatch")) : firstSteps(),
+      pager(parameters, { pageSize: ROWS, count: rows.length, total }),
     ];
   },
 });
