@@ -114,6 +114,7 @@ const DISPATCH: &[Step] = &[
             c.standbys.tick(&live, cx)
         })
     },
+    |c, cx| job_log::record_facts(&mut c.progress, cx),
 ];
 
 const RETENTION: &[Step] = &[

@@ -23,6 +23,7 @@ pub mod follow;
 pub mod gc;
 pub mod ids;
 pub mod instances;
+pub mod job_facts;
 mod job_log;
 pub mod job_messages;
 pub mod layout;

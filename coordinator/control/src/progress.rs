@@ -1,4 +1,5 @@
-//! The progress of running jobs. Only their steps are replicated: agents report the rest to each new leader.
+//! The progress of running jobs. Only their steps, and the bytes of ended attempts, are replicated:
+//! agents report the rest to each new leader.
 
 mod timeline;
 
@@ -9,6 +10,7 @@ use outrider_proto::ids::{JobId, LeaseEpoch};
 use outrider_proto::rpc::SpaceClaim;
 use outrider_state::State;
 use outrider_state::facts::RunStats;
+use outrider_state::jobs::Transfer;
 use outrider_state::jobs::log::JobStep;
 use timeline::Timelines;
 pub use timeline::{Timeline, TransferSample};
@@ -49,6 +51,8 @@ pub(crate) struct ProgressTracker {
     pub(crate) jobs: BTreeMap<JobId, JobProgress>,
     /// They outlast their jobs.
     pub(crate) timelines: Timelines,
+    /// The last counters of each attempt, until it has ended and the state has them.
+    pub(crate) transfers: BTreeMap<(JobId, LeaseEpoch), Transfer>,
     last_saved: Duration,
 }
 
@@ -86,7 +90,35 @@ impl ProgressTracker {
         }
         self.timelines.resume(job, cx.state.job_log.steps(job));
         self.timelines.record(job, epoch, cx.now.unix_ms, progress);
+        self.transfers.insert((job, epoch), progress.stats.into());
         true
+    }
+
+    /// The counters of the attempts that have ended. Those that the state has are forgotten.
+    pub(crate) fn unlogged_transfers(
+        &mut self,
+        state: &State,
+    ) -> Vec<(JobId, LeaseEpoch, Transfer)> {
+        let mut unlogged = Vec::new();
+
+        self.transfers.retain(|&(id, epoch), transfer| {
+            let Some(job) = state.jobs.get(id) else { return false };
+            if job.current(epoch).is_some() {
+                return true;
+            }
+
+            let Some(attempt) = job.attempts.iter().find(|attempt| attempt.epoch == epoch) else {
+                return false;
+            };
+            // The result of a later attempt would replace the job's own counters.
+            let is_final = job.has_ended() && job.transfer_of(attempt) == *transfer;
+            let is_stored = is_final || attempt.transfer == *transfer;
+            if !is_stored {
+                unlogged.push((id, epoch, *transfer));
+            }
+            !is_stored
+        });
+        unlogged
     }
 
     /// The logs that have grown since they were last taken.

@@ -9,10 +9,11 @@ use outrider_control::schedule::LeaderFacts;
 use outrider_control::settings::JobLimits;
 use outrider_control::{Controllers, LOCK_READ_BACK_TIMEOUT, gc};
 use outrider_process::runtime::blocking;
-use outrider_proto::ids::JobId;
+use outrider_proto::ids::{JobId, LeaseEpoch};
 use outrider_proto::layout::Layout;
 use outrider_proto::rpc;
 use outrider_state::State;
+use outrider_state::jobs::Transfer;
 use tokio::sync::watch;
 
 use super::Leader;
@@ -32,6 +33,7 @@ pub struct JobOutlook {
     pub live: LeaderFacts,
     pub progress: BTreeMap<JobId, JobProgress>,
     pub storage_progress: BTreeMap<JobId, StorageJobProgress>,
+    pub transfers: BTreeMap<(JobId, LeaseEpoch), Transfer>,
     pub limits: JobLimits,
     pub delete_delay_ms: u64,
     pub now_ms: u64,
@@ -68,12 +70,14 @@ impl Leader {
     /// What only the leader knows of jobs. Like all of these, it must not be called while the state is
     /// being read.
     pub fn outlook(&self) -> JobOutlook {
-        let (live, progress, storage_progress) =
-            self.ask(|c, cx| (c.live(cx), c.progress().clone(), c.storage_progress()));
+        let (live, progress, storage_progress, transfers) = self.ask(|c, cx| {
+            (c.live(cx), c.progress().clone(), c.storage_progress(), c.transfers().clone())
+        });
         JobOutlook {
             live,
             progress,
             storage_progress,
+            transfers,
             limits: self.settings().limits,
             delete_delay_ms: outrider_control::time::millis(self.settings().retention.delete_delay),
             now_ms: self.now().unix_ms,

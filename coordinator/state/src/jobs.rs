@@ -16,6 +16,7 @@ mod rollback;
 pub mod statistics;
 pub mod takeover;
 mod timeline;
+mod transfer;
 mod transitions;
 mod undo;
 mod way_back;
@@ -34,6 +35,7 @@ pub use restore::{
     RestoreOptions, RestoreOrder, RestorePurpose, RollbackScope, RunConfirmation,
 };
 use serde::{Deserialize, Serialize};
+pub use transfer::Transfer;
 pub use way_back::{VM_HAS_MOVED, WayBackChoice, WayBackJob};
 pub use work::{JobKind, Work};
 
@@ -91,7 +93,7 @@ pub struct Job {
     pub failures: u32,
     /// The point that this job committed. Once set, it never changes.
     pub committed: Option<PointId>,
-    /// That point lacks a disk, or restores as disks only. Reports ask after it has expired.
+    /// That point lacks a disk, or restores as disks only.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_incomplete: bool,
     pub data_safe: bool,
@@ -135,6 +137,9 @@ pub struct Job {
     /// The last backup that this restore has asked for, of the state that it discards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub way_back_job: Option<JobId>,
+    /// Logged soon after its creation, because operators ask after the point is deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<log::SourcePoint>,
 }
 
 /// A command that a host ran for a job.
@@ -208,6 +213,9 @@ pub struct Attempt {
     /// The attempt ended because its lease was lost, so its host could not clean up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lease_lost: bool,
+    /// Logged after its end, unless [`Job::stats`] has all. See [`Job::transfer_of`].
+    #[serde(default, skip_serializing_if = "Transfer::is_nothing")]
+    pub transfer: Transfer,
 }
 
 /// What the holder reports at the end of an attempt.
@@ -464,6 +472,7 @@ impl Jobs {
         job.lease_epoch = lease.epoch;
         job.attempts.push(Attempt {
             lease_lost: false,
+            transfer: Transfer::default(),
             number: job.attempts.last().map_or(0, |a| a.number).saturating_add(1),
             host: lease.host.clone(),
             boot_id: lease.boot_id,

@@ -13,6 +13,7 @@ use crate::Change;
 use crate::access::users::UserChange;
 use crate::jobs::{NewJob, RestoreKind, Work};
 use crate::points::imports::ImportChange;
+use crate::retention::RetentionChange;
 use crate::standby::{Advance, StandbyChange};
 
 /// The level of the oldest release that can be a member. A leader raises the log to it first.
@@ -33,10 +34,17 @@ pub fn level_of(change: &Change) -> u32 {
         Change::RaiseLevel { level } => highest([*level]),
 
         Change::CreateJob(job) => of_job(job),
+        Change::LogJobs(update) if update.has_job_facts() => V0_7,
+        Change::RunGroup { roll_call: Some(_), .. } | Change::RecordRun { .. } => V0_7,
+        Change::Prune(batch) if !batch.runs.is_empty() => V0_7,
         Change::RunGroup { jobs, .. } => highest(jobs.iter().map(of_job)),
         Change::Users(change) => match &**change {
             UserChange::AddUser { groups, .. } if !groups.is_empty() => V0_7,
             UserChange::AddToken { ancestors, .. } if !ancestors.is_empty() => V0_7,
+            _ => FLOOR,
+        },
+        Change::Retention(change) => match &**change {
+            RetentionChange::Ask { operation, .. } if !operation.is_empty() => V0_7,
             _ => FLOOR,
         },
         Change::Import(change) => match &**change {

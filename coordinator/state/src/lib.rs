@@ -73,6 +73,7 @@ use crate::coordinators::recovery::{KitConfirmation, Recovery};
 use crate::coordinators::state_backups::StateBackups;
 use crate::facts::DiskInfo;
 use crate::groups::Group;
+use crate::groups::runs::RunLog;
 use crate::inventory::guardians::Guardians;
 use crate::inventory::guests::Guest;
 use crate::inventory::hosts::Host;
@@ -149,6 +150,9 @@ pub struct State {
     pub guardians: Guardians,
     /// Protection groups.
     pub groups: BTreeMap<GroupId, Group>,
+    /// The members of their runs.
+    #[serde(skip_serializing_if = "RunLog::is_empty")]
+    pub runs: RunLog,
     /// Jobs with their attempts and leases.
     pub jobs: Jobs,
     /// The steps of those jobs, and the jobs of storage nodes.
@@ -332,8 +336,11 @@ impl State {
             Change::LimitHost { host, backups, restores, jobs } => {
                 self.limit_host(host, backups, restores, jobs)
             }
-            Change::RunGroup { group, jobs, skipped, next_run_ms } => {
-                self.run_group(group, jobs, skipped, next_run_ms, now)
+            Change::RunGroup { group, jobs, skipped, next_run_ms, roll_call } => {
+                self.run_group(group, jobs, skipped, next_run_ms, roll_call, now)
+            }
+            Change::RecordRun { group, jobs, roll_call } => {
+                self.record_run(group, jobs, roll_call, now)
             }
             Change::CreateJob(job) => self.create_job(*job, now),
             Change::Lease { job, host, boot_id, placement } => {
@@ -370,7 +377,7 @@ impl State {
             Change::StorageDisk { node, event } => self.change_disk(node, event),
             Change::SetLayout(layout) => self.set_layout(*layout),
             Change::Layout(change) => self.change_layout(*change),
-            Change::LogJobs(update) => self.job_log.update(*update),
+            Change::LogJobs(update) => self.log_jobs(*update),
             Change::RecordConditions(update) => {
                 self.conditions.record(update, self.jobs.pruned().ended_until_ms);
                 Outcome::Done

@@ -10,22 +10,24 @@ calls! {
 
     /// hypervisor hosts
     list: GET "/hosts" () -> HostList, Viewer, cached;
+    /// one host
+    show: GET "/hosts/{host}" () -> HostAnswer, Viewer, previews;
     /// scan hosts for orphaned checkpoints, reference points and files
     orphans: GET "/orphans" (OrphanQuery) -> OrphanList, Viewer, unscoped, leader_only;
     /// delete the disks that a failed restore has kept
     discard_disks: DELETE "/orphans/kept-disks/{job}" () -> DiscardedDisks, RestoreOperator,
         unscoped, leader_only, coded_objections;
     /// set the bandwidth and job limits of a host
-    limit: POST "/hosts/{host}/limit" (LimitHostRequest) -> HostAnswer, Admin, idempotent,
+    limit: POST "/hosts/{host}/limit" (LimitHostRequest) -> HostAnswer, Admin, idempotent, edits,
         example(r#"{"backup_limit": 52428800}"#);
     /// drain a host, or cancel that; repeat it until the host is clean
     retire: POST "/hosts/{host}/retire" (RetireHostRequest) -> HostRetirement, Admin, idempotent,
-        example("{}");
+        previews, confirms, example("{}");
     /// remove a retired host: frees its name and revokes its certificate
-    forget: DELETE "/hosts/{host}" (ForgetHostRequest) -> ForgottenHost, Admin;
+    forget: DELETE "/hosts/{host}" (ForgetHostRequest) -> ForgottenHost, Admin, previews, confirms;
     /// remove a compromised host, rotate the keys, and mark suspect recovery points
     distrust: POST "/hosts/{host}/distrust" (DistrustRequest) -> DistrustResult, Admin, unaudited,
-        example(r#"{"since_unix_ms": 1790000000000, "plan": true}"#);
+        previews, confirms, example(r#"{"since_unix_ms": 1790000000000, "plan": true}"#);
 }
 
 /// A hypervisor host with an agent.
@@ -38,7 +40,11 @@ pub struct Host {
     pub version: String,
     pub hypervisor: String,
     pub vms: u32,
+    /// Those that run.
     pub jobs: u32,
+    /// Those that wait to run on it.
+    #[serde(default)]
+    pub jobs_pending: u32,
     pub last_heard_unix_ms: u64,
     /// Set at the coordinators, bytes a second; 0: none. The host's own configuration may have a lower one.
     pub backup_limit: u64,
@@ -82,6 +88,9 @@ pub struct LimitHostRequest {
 pub struct RetireHostRequest {
     /// The host stays after all.
     pub cancel: bool,
+    /// Only answer what would happen.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -91,6 +100,9 @@ pub struct HostRetirement {
     pub clean: bool,
     /// What is still to be done.
     pub waits: Vec<String>,
+    /// The names of the workloads on the host. They are not backed up while they stay there.
+    #[serde(default)]
+    pub vms: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -98,6 +110,9 @@ pub struct HostRetirement {
 pub struct ForgetHostRequest {
     /// Also if Outrider's checkpoints may remain there.
     pub force: bool,
+    /// Only answer what would happen.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -105,6 +120,9 @@ pub struct ForgottenHost {
     pub host: String,
     /// What was left behind.
     pub left: Vec<String>,
+    /// The names of the workloads on the host. They are not backed up while they stay there.
+    #[serde(default)]
+    pub vms: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]

@@ -17,17 +17,17 @@ calls! {
     list: GET "/jobs" (JobQuery) -> JobPage, Viewer, cached,
         example("state=failed&days=7&format=csv");
     /// one job with its attempts
-    show: GET "/jobs/{job}" () -> JobAnswer, Viewer, cached;
+    show: GET "/jobs/{job}" () -> JobAnswer, Viewer, cached, previews;
     /// each change of jobs as one line of JSON, until they have ended
     watch: POST "/jobs/watch" (WatchJobsRequest) -> NotJson, Admin, certificate_only, unaudited,
         idempotent, example(r#"{"job_ids": ["3f2a9c1e"]}"#);
     /// the steps of a recent job, and its transfers over time
     timeline: GET "/jobs/{job}/timeline" () -> JobTimeline, Viewer;
     /// cancel a job
-    cancel: POST "/jobs/{job}/cancel" () -> JobAnswer, Operator, idempotent;
+    cancel: POST "/jobs/{job}/cancel" () -> JobAnswer, Operator, idempotent, confirms;
     /// cancel an instant recovery, and remove its VM with all that it has written
     discard: POST "/jobs/{job}/discard" (DiscardRequest) -> JobAnswer, RestoreOperator, idempotent,
-        example("{}");
+        confirms, example("{}");
     /// how many jobs have failed since the user last looked
     unseen_failures: GET "/failures" () -> UnseenFailures, Viewer;
     /// mark the failed jobs as seen by the user
@@ -50,9 +50,19 @@ pub struct Job {
     pub phase: String,
     /// Why it waits or failed, and what to do.
     pub reason: String,
+    /// Empty while it waits.
     pub host: String,
+    /// Like `host`, but also the one that it waits for, or was meant for.
+    #[serde(default)]
+    pub assigned_host: String,
     pub attempts: Vec<JobAttempt>,
+    /// Of one attempt: the current one, or the last that has reported.
     pub stats: Option<BackupStats>,
+    /// By all attempts together.
+    #[serde(default)]
+    pub read_bytes: u64,
+    #[serde(default)]
+    pub sent_bytes: u64,
     pub total_bytes: u64,
     /// What earlier attempts had stored, so that the last one neither read nor sent it. A lower bound once it has ended.
     pub adopted_bytes: u64,
@@ -66,9 +76,21 @@ pub struct Job {
     /// The damage is not certain: a storage node that does not answer may have the data.
     #[serde(default)]
     pub damage_unconfirmed: bool,
-    /// No checkpoint of it is left.
+    /// No checkpoint of it is left. That may become true after its end.
     pub host_clean: bool,
+    /// Its host only removes what it has written. To cancel it now leaves that behind.
+    #[serde(default)]
+    pub is_cleaning_up: bool,
     pub point_id: String,
+    /// 0 if it is not known.
+    #[serde(default)]
+    pub point_taken_unix_ms: u64,
+    /// The fabric still has that point.
+    #[serde(default)]
+    pub point_exists: bool,
+    /// Whether it is to start its VM. Null: it leaves the VM's power state alone.
+    #[serde(default)]
+    pub starts_vm: Option<bool>,
     pub warnings: Vec<String>,
     pub error_code: String,
     /// What to do about any error with this code.
@@ -237,6 +259,11 @@ pub struct JobAttempt {
     pub ended_unix_ms: u64,
     /// Empty while it runs.
     pub end: String,
+    /// Of an attempt that was interrupted, as of its last report.
+    #[serde(default)]
+    pub read_bytes: u64,
+    #[serde(default)]
+    pub sent_bytes: u64,
 }
 
 /// A run of a pre- or post-backup hook.
@@ -265,7 +292,7 @@ pub struct JobQuery {
     /// A `type` of jobs; `restore` stands for all types of restore.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub kind: String,
-    /// A host that worked on the job.
+    /// A host that worked on the job, or that it waits for.
     pub host: String,
     /// The group that the job's VM is in now.
     pub group: String,

@@ -157,6 +157,9 @@ pub struct Overview {
     /// The newest 20 of `jobs_running`. `GET /jobs` lists all.
     pub jobs: Vec<Job>,
     pub jobs_running: u32,
+    /// The newest 20 of `jobs_pending`, which wait for their turn or for a host.
+    pub pending_jobs: Vec<Job>,
+    pub jobs_pending: u32,
     pub alarms: Vec<Alarm>,
     pub hosts_up: u32,
     pub hosts_down: u32,

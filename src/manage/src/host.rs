@@ -301,7 +301,7 @@ async fn discard_disks(job: &str, connection: &Connection, json: bool) -> Comman
 
 async fn retire(args: Retire, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
-    let request = api::RetireHostRequest { cancel: args.cancel };
+    let request = api::RetireHostRequest { cancel: args.cancel, dry_run: false };
     let ask = || operator.call(api::host_calls::retire().of(&args.host), &request);
     let mut reply = ask().await?;
     if args.cancel {
@@ -346,7 +346,7 @@ fn not_clean(host: &str, waits: &[String]) -> CommandError {
 }
 
 async fn forget(args: Forget, json: bool) -> CommandResult {
-    let request = api::ForgetHostRequest { force: args.force };
+    let request = api::ForgetHostRequest { force: args.force, dry_run: false };
     let reply =
         args.connection.open()?.call(api::host_calls::forget().of(&args.host), &request).await?;
     if json {
@@ -369,15 +369,9 @@ fn row(h: api::Host) -> [String; 9] {
         0 => "not by this leader".to_owned(),
         heard => output::ago(heard),
     };
-    [
-        h.name,
-        h.realm,
-        h.state,
-        h.hypervisor,
-        h.vms.to_string(),
-        h.jobs.to_string(),
-        heard,
-        h.version,
-        limits,
-    ]
+    let jobs = match h.jobs_pending {
+        0 => h.jobs.to_string(),
+        pending => format!("{}, {pending} pending", h.jobs),
+    };
+    [h.name, h.realm, h.state, h.hypervisor, h.vms.to_string(), jobs, heard, h.version, limits]
 }

@@ -172,7 +172,6 @@ pub(super) fn started(began: &api::JobList, json: bool) -> CommandResult {
 
 fn show(jobs: &[api::Job]) {
     let rows = jobs.iter().map(|j| {
-        let stats = j.stats.unwrap_or_default();
         // An incremental backup may have had to read everything.
         let done = if j.point_kind.is_empty() { &j.backup_kind } else { &j.point_kind };
         let kind = match done.as_str() {
@@ -184,10 +183,10 @@ fn show(jobs: &[api::Job]) {
             kind,
             subject(j),
             j.state.clone(),
-            output::or_dash(&j.host),
+            output::or_dash(&j.assigned_host),
             j.attempts.len().to_string(),
-            bytes(stats.read_bytes),
-            bytes(stats.sent_bytes),
+            bytes(j.read_bytes),
+            bytes(j.sent_bytes),
             results(j),
             output::time(j.created_unix_ms),
             output::or_dash(&output::summary(&reason(j))),

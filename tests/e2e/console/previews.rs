@@ -1,6 +1,7 @@
 //! What runs is what was shown: each preview is confirmed after the world has changed, and twice.
 
 mod groups;
+mod jobs;
 mod points;
 mod remedies;
 mod restores;

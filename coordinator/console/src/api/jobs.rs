@@ -119,16 +119,15 @@ fn to_spreadsheet(jobs: impl Iterator<Item = api::Job>, now_ms: u64) -> Spreadsh
         "Bytes sent",
     ];
     let row = |job: api::Job| {
-        let stats = job.stats.unwrap_or_default();
         let [created, ended] = [job.created_unix_ms, job.ended_unix_ms]
             .map(|at| spreadsheet::time((at > 0).then_some(at)));
-        let [read, sent] = [stats.read_bytes, stats.sent_bytes].map(|bytes| bytes.to_string());
+        let [read, sent] = [job.read_bytes, job.sent_bytes].map(|bytes| bytes.to_string());
         [
             job.job_id,
             job.kind,
             job.vm_name,
             job.state,
-            job.host,
+            job.assigned_host,
             job.reason,
             created,
             ended,

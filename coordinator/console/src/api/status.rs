@@ -14,7 +14,7 @@ use crate::http::route::Route;
 /// Lengths of the lists in the overview.
 const MAX_AT_RISK: usize = 50;
 const MAX_PROTECTED: usize = 20;
-const MAX_RUNNING: usize = 20;
+const MAX_JOBS: usize = 20;
 const MAX_MIGRATIONS: usize = 5;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -31,6 +31,7 @@ async fn overview(call: Call) -> ApiResult<api::Overview> {
     let protections = || visible.vms().filter_map(|(_, _, protection)| protection);
     let summary = ProtectionSummary::of(protections());
     let running = jobs::newest_first(&call.console, state.jobs.running().map(|(job, _)| job));
+    let pending = state.jobs.unfinished().filter(|job| job.lease().is_none());
     Ok(api::Overview {
         now_unix_ms: call.console.now_ms(),
         total: state.listed().count(),
@@ -49,8 +50,10 @@ async fn overview(call: Call) -> ApiResult<api::Overview> {
             .max()
             .unwrap_or_default(),
         points: status.points,
-        jobs: running.take(MAX_RUNNING).collect(),
+        jobs: running.take(MAX_JOBS).collect(),
         jobs_running: status.jobs_running,
+        pending_jobs: jobs::newest_first(&call.console, pending).take(MAX_JOBS).collect(),
+        jobs_pending: status.jobs_pending,
         hosts_up: status.hosts_up,
         hosts_down: status.hosts_down,
         room: capacity(&call.console, &status.storage),

@@ -1,13 +1,14 @@
 // Jobs, wherever they are listed.
 
-import { ask } from "./api.js";
+import { ask, askToEdit } from "./api.js";
 import { confirm } from "./dialog.js";
 import { h } from "./dom.js";
 import { bytes, duration, exact, relative, shortMoment } from "./format.js";
-import { action, badge, causeAndRemedy, filesLink, may, problem, restoreLink } from "./parts.js";
+import { action, badge, causeAndRemedy, filesLink, may, problem } from "./parts.js";
 import { table } from "./table.js";
 /** @import { Column } from "./table.js" */
 import { rollbackButton } from "./remedies.js";
+import { address } from "./routes.js";
 import { t, word } from "./texts.js";
 import "./texts/job-parts.js";
 
@@ -18,6 +19,10 @@ const seen = new Map();
 
 export function isOpen(/** @type {Api.Job} */ job) {
   return job.ended_unix_ms === 0;
+}
+
+export function isWaiting(/** @type {Api.Job} */ job) {
+  return job.state === "pending";
 }
 
 export function jobPage(/** @type {Api.Job} */ job) {
@@ -51,7 +56,7 @@ export function sendsData(/** @type {Api.Job} */ job) {
 /** The hosts that worked on a job, in their order. */
 export function jobHosts(/** @type {Api.Job} */ job) {
   const hosts = job.attempts.map((attempt) => attempt.host).filter((host, n, all) => host !== all[n - 1]);
-  return hosts.length > 0 ? hosts : [job.host].filter(Boolean);
+  return hosts.length > 0 ? hosts : [job.assigned_host].filter(Boolean);
 }
 
 export function jobDuration(/** @type {Api.Job} */ job) {
@@ -61,7 +66,7 @@ export function jobDuration(/** @type {Api.Job} */ job) {
 /** How a job is doing, in a word. */
 export function jobState(/** @type {Api.Job} */ job) {
   if (job.runs_from_point && job.reason) return badge("warn", t("job.waitsForOperator"));
-  if (isOpen(job)) return badge(job.state === "pending" ? "plain" : "busy", word("state", job.state));
+  if (isOpen(job)) return badge(isWaiting(job) ? "plain" : "busy", word("state", job.state));
   const level = job.state === "completed" ? "good" : job.state.startsWith("completed") ? "warn" : job.state === "cancelled" ? "plain" : "bad";
   return badge(level, word("state", job.state));
 }
@@ -99,7 +104,7 @@ export function jobFailure(/** @type {Api.Job} */ job, options = {}) {
 export function jobStatus(/** @type {Api.Job} */ job) {
   if (job.state === "failed") return jobFailure(job, { actions: null });
   if (job.state === "completed with warnings") {
-    const warnings = job.warnings.length > 0 ? job.warnings : [t("job.leftovers")];
+    const warnings = job.warnings.length > 0 ? job.warnings : [leftovers(job)];
     return warnings.slice(0, MAX_LISTED_WARNINGS).map((warning, n) => {
       const { what, next } = causeAndRemedy(warning);
       const others = n === MAX_LISTED_WARNINGS - 1 ? warnings.slice(MAX_LISTED_WARNINGS) : [];
@@ -111,6 +116,11 @@ export function jobStatus(/** @type {Api.Job} */ job) {
   return job.reason ? problem({ what: job.reason, actions: null }) : jobProgress(job);
 }
 
+/** For a job that has ended without a clean host, and with no other warning. */
+export function leftovers(/** @type {Api.Job} */ job) {
+  return job.host_clean ? t("job.cleanedLater") : t("job.leftovers");
+}
+
 /** For a job that followed its VM to another host. */
 export function followed(/** @type {Api.Job} */ job) {
   const hosts = jobHosts(job);
@@ -119,21 +129,29 @@ export function followed(/** @type {Api.Job} */ job) {
 }
 
 export function mayCancel(/** @type {Api.Job} */ job) {
-  return isOpen(job) && ["backup", "restore", "cleanup"].includes(job.kind) && !job.runs_from_point && may(job.kind === "restore" ? "restore-operator" : "operator");
+  const role = { backup: "operator", cleanup: "operator", restore: "restore-operator", standby: "restore-operator" }[job.kind];
+  return isOpen(job) && Boolean(role) && !job.runs_from_point && may(role);
 }
 
-export function cancelJobs(/** @type {Api.Job[]} */ jobs) {
+export async function cancelJobs(/** @type {Api.Job[]} */ listed) {
+  const shown = await Promise.all(listed.map((job) => askToEdit(`/jobs/${job.job_id}`)));
+  const jobs = shown.map(({ job }) => job);
+  const cancel = (answer) => ask("POST", `/jobs/${answer.job.job_id}/cancel`, undefined, answer);
+  const note = jobs.some((job) => job.is_cleaning_up) ? t("job.stopsCleanup") : t("cancelNote");
+  const content = jobs.some((job) => job.type === "failover") && h("p", null, t("job.cancelsSwitch"));
   const title = jobs.length === 1 ? t("job.cancelOne", { type: jobType(jobs[0]), vm: jobs[0].vm_name }) : t("job.cancelMany", { n: jobs.length });
-  const submit = () => Promise.all(jobs.map((job) => ask("POST", `/jobs/${job.job_id}/cancel`)));
-  return confirm({ title, text: t("cancelNote"), yes: t("cancelNow"), no: t("keepRunning"), submit });
+  const submit = () => Promise.all(shown.map(cancel));
+  return confirm({ title, text: note, content, yes: t("cancelNow"), no: t("keepRunning"), submit });
 }
 
 /** Cancels a running job, or repeats one that failed: a backup at once, a restore after a look at its plan. */
 export function jobButton(/** @type {Api.Job} */ job) {
   if (isOpen(job)) return mayCancel(job) ? action(t("cancel"), () => cancelJobs([job])) : null;
-  if (!["failed", "cancelled"].includes(job.state) || ["disk_restore", "test_restore", "standby", "failover"].includes(job.type)) return null;
+  if (!["failed", "cancelled"].includes(job.state) || ["test_restore", "standby", "failover"].includes(job.type)) return null;
   if (job.type === "rollback") return rollbackButton(job.vm, job.point_id);
-  if (job.kind === "restore") return (job.type === "file_restore" ? filesLink : restoreLink)(job.vm, job.point_id);
+  if (job.type === "file_restore") return filesLink(job.vm, job.point_id);
+  const mode = { restore: "", instant_recovery: "instant", disk_restore: "disk" }[job.type];
+  if (mode !== undefined) return may("restore-operator") && h("a", { class: "button", href: address("restore", { vm: job.vm, mode, point: job.point_id }) }, t("restore"));
   return job.kind === "backup" && may("operator") ? action(t("tryAgain"), () => ask("POST", "/backups", { vm: job.vm }), { done: t("backUpStarted") }) : null;
 }
 
@@ -150,8 +168,8 @@ export function jobTable(/** @type {Api.Job[]} */ jobs, { named = true, hasButto
     named && { title: t("workload"), main: true, sort: (job) => job.vm_name, cell: (job) => h("a", { href: jobPage(job), class: "name", title: jobSubject(job) }, jobSubject(job)) },
     { title: t("job"), main: !named, sort: jobType, cell: (job) => (named ? type(job) : h("a", { href: jobPage(job), class: "whole" }, type(job))) },
     { title: t("state"), sort: (job) => job.state, cell: jobState },
-    { title: t("host"), minor: true, sort: (job) => job.host, cell: (job) => jobHosts(job).join(" → ") },
-    !named && { title: t("sent"), minor: true, number: true, sort: (job) => job.stats?.sent_bytes ?? 0, cell: (job) => (sendsData(job) ? bytes(job.stats?.sent_bytes) : null) },
+    { title: t("host"), minor: true, sort: (job) => job.assigned_host, cell: (job) => jobHosts(job).join(" → ") },
+    !named && { title: t("sent"), minor: true, number: true, sort: (job) => job.sent_bytes, cell: (job) => (sendsData(job) ? bytes(job.sent_bytes) : null) },
     { title: t("started"), sort: (job) => job.created_unix_ms, cell: (job) => startTime(job.created_unix_ms) },
     { title: t("took"), minor: true, number: true, sort: jobDuration, cell: (job) => duration(jobDuration(job)) },
     hasButtons && { title: "", cell: jobButton },

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use outrider_api as api;
-use outrider_proto::ids::{GroupId, JobId, PointId, TargetId};
+use outrider_proto::ids::{GroupId, JobId, LeaseEpoch, PointId, TargetId};
 use outrider_proto::layout::Layout;
 use outrider_proto::root::Root;
 use outrider_proto::rpc;
 use outrider_state::Change;
-use outrider_state::jobs::NewJob;
+use outrider_state::jobs::{NewJob, Transfer};
 
 use super::Controllers;
 use crate::alarm::{Alarm, AlarmCode};
@@ -100,6 +100,11 @@ impl Controllers {
 
     pub fn progress(&self) -> &BTreeMap<JobId, JobProgress> {
         &self.progress.jobs
+    }
+
+    /// The bytes of the attempts that run, or have only just ended.
+    pub fn transfers(&self) -> &BTreeMap<(JobId, LeaseEpoch), Transfer> {
+        &self.progress.transfers
     }
 
     /// Without samples if the job has not reported to this leader, or too long ago.

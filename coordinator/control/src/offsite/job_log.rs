@@ -73,6 +73,7 @@ impl RunningJob {
             vm: copy.map(|copy| copy.vm.clone()),
             vm_name: copy.map(|copy| copy.vm_name.clone()).unwrap_or_default(),
             point: self.kind.point(),
+            point_taken_ms: copy.map_or(0, |copy| copy.taken_ms),
             ..StorageJob::new(id, kind, now_ms.saturating_sub(millis(cx.now.since(self.began))))
         });
         let job = StorageJob { bytes: self.done_bytes, ..job };

@@ -14,10 +14,11 @@ use outrider_control::remedies::cancel_job;
 use outrider_control::runs;
 use outrider_control::schedule::backup_window::BackupWindows;
 use outrider_control::schedule::crash_check;
-use outrider_proto::ids::{JobId, VmKey};
+use outrider_proto::ids::{GroupId, JobId, VmKey};
 use outrider_state::facts::BackupKind;
 use outrider_state::jobs::{Job, NewJob, Work};
 use outrider_state::{Change, Outcome, Refusal};
+use serde_json::json;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -25,7 +26,7 @@ use tonic::Status;
 use self::backups::BackupSelection;
 use super::refusals::{named, unknown_job};
 use super::{OperatorService, names, restores};
-use crate::api::{STREAM_QUEUE, proposal, refused};
+use crate::api::{STREAM_QUEUE, facts, proposal, refused};
 use crate::leader::backup;
 
 /// How long a new job waits for a cleanup, and the pause between two looks at it.
@@ -44,10 +45,9 @@ impl OperatorService {
             api::BackupKind::ConsistencyCheck => BackupKind::ConsistencyCheck,
         };
         let now = self.leader.member().clock().unix_millis();
-        let BackupSelection { vms, mut skipped } =
+        let BackupSelection { run_of, vms, mut skipped } =
             self.read_copy(|state| backups::choose(state, &request, now))?;
-        let is_whole_group = !request.group.is_empty() && !request.failed_only;
-        let why = runs::request_reason(&self.caller.name, is_whole_group);
+        let why = runs::request_reason(&self.caller.name, run_of.is_some());
 
         let create = vms.into_iter().map(async |vm| {
             let (group, due, reading) = self.read(|state| {
@@ -80,14 +80,37 @@ impl OperatorService {
         {
             return Err(error);
         }
+        if let Some(group) = run_of {
+            self.record_run(group, &jobs, &skipped).await;
+        }
+
         // A group's run continues with the VMs that can be backed up.
         let skipped = self.read(|state| backups::skipped(state, skipped));
         Ok(api::JobList { jobs, skipped })
     }
 
+    /// Records the members of a requested run. Its jobs are in the audit log, and go on if this
+    /// fails.
+    async fn record_run(&self, group: GroupId, jobs: &[api::Job], skipped: &[(VmKey, Status)]) {
+        let ids = jobs.iter().filter_map(|job| job.job_id.parse().ok()).collect();
+        let left_out = skipped.iter().map(|(vm, _)| vm);
+        let operator = &self.caller.name;
+        let record =
+            self.read(|state| runs::members::requested_run(state, group, operator, ids, left_out));
+
+        if let Some(record) = record
+            && let Err(error) = self.leader.member().propose(record).await
+        {
+            tracing::warn!(%group, %error, "the members of a run were not recorded");
+        }
+    }
+
     /// The job with this id or this beginning of an id, with its log.
     pub fn show_job(&self, job: &str) -> Result<api::JobAnswer, Status> {
-        Ok(api::JobAnswer { job: self.logged_job(self.job_id(job)?)? })
+        let job = self.logged_job(self.job_id(job)?)?;
+
+        decide_end(&job)?;
+        Ok(api::JobAnswer { job })
     }
 
     pub fn job_timeline(&self, job: &str) -> Result<api::JobTimeline, Status> {
@@ -96,6 +119,7 @@ impl OperatorService {
 
     pub async fn cancel_job(&self, job: &str) -> Result<api::JobAnswer, Status> {
         let job = self.job_id(job)?;
+        decide_end(&self.job(job)?)?;
         self.read(|state| restores::may_cancel(state, job, false))?;
 
         self.propose(Change::Cancel { job, by: self.caller.name.clone() }).await?;
@@ -109,6 +133,7 @@ impl OperatorService {
         request: api::DiscardRequest,
     ) -> Result<api::JobAnswer, Status> {
         let job = self.job_id(job)?;
+        decide_end(&self.job(job)?)?;
         self.read(|state| restores::may_cancel(state, job, true))?;
 
         if !self.read(|state| restores::is_undone(state, job)) {
@@ -246,4 +271,13 @@ impl OperatorService {
         let outlook = self.leader.outlook();
         self.read(|state| list::find(state, &outlook, id)).ok_or_else(|| unknown_job(&id))
     }
+}
+
+/// States what it means to end a job: a second cancellation stops the cleanup of the first.
+fn decide_end(job: &api::Job) -> Result<(), Status> {
+    let values = json!({ "name": job.target_name, "is_cleaning_up": job.is_cleaning_up });
+
+    facts::decide(|facts| {
+        facts.topic(&format!("job {}", job.job_id)).add(&job.job_id, &job.vm_name, &values);
+    })
 }

@@ -12,8 +12,9 @@ use outrider_proto::ids::{JobId, LeaseEpoch, PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
 use self::ended::EndedJobs;
-use super::JobEnd;
-use crate::Outcome;
+use super::{JobEnd, Transfer};
+use crate::access::users::is_zero;
+use crate::{Outcome, State};
 
 /// Number of the latest jobs of hosts whose steps are kept.
 const MAX_LOGGED_JOBS: usize = 4_000;
@@ -52,6 +53,9 @@ pub struct StorageJob {
     pub vm: Option<VmKey>,
     pub vm_name: String,
     pub point: Option<PointId>,
+    /// 0 if it is not known.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub point_taken_ms: u64,
     pub started_ms: u64,
     /// How and when it has ended.
     pub end: Option<(JobEnd, u64)>,
@@ -77,6 +81,45 @@ pub struct JobLogUpdate {
     pub steps: Vec<(JobId, Vec<JobStep>)>,
     /// Those that have begun or ended.
     pub storage_jobs: Vec<StorageJob>,
+    /// The last counters of attempts that have ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub transfers: Vec<(JobId, LeaseEpoch, Transfer)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sources: Vec<(JobId, SourcePoint)>,
+}
+
+/// The recovery point whose data a job writes, or with which it starts a standby.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourcePoint {
+    pub id: PointId,
+    pub taken_ms: u64,
+}
+
+impl JobLogUpdate {
+    /// Whether it has bytes of attempts, or times of points.
+    pub(crate) fn has_job_facts(&self) -> bool {
+        !self.transfers.is_empty()
+            || !self.sources.is_empty()
+            || self.storage_jobs.iter().any(|job| job.point_taken_ms > 0)
+    }
+}
+
+impl State {
+    pub(crate) fn log_jobs(&mut self, update: JobLogUpdate) -> Outcome {
+        for &(id, epoch, transfer) in &update.transfers {
+            let mut attempts = self.jobs.get_mut(id).into_iter().flat_map(|job| &mut job.attempts);
+            if let Some(attempt) = attempts.find(|attempt| attempt.epoch == epoch) {
+                attempt.transfer = transfer;
+            }
+        }
+        for &(id, source) in &update.sources {
+            if let Some(job) = self.jobs.get_mut(id) {
+                job.source = Some(source);
+            }
+        }
+
+        self.job_log.update(update)
+    }
 }
 
 impl StorageJob {
@@ -91,6 +134,7 @@ impl StorageJob {
             vm: None,
             vm_name,
             point: None,
+            point_taken_ms: 0,
             started_ms,
             end: None,
             message,

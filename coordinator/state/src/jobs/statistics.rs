@@ -38,11 +38,12 @@ impl BackupSums {
         let (Work::Backup { .. }, &JobStage::Ended { at_ms, end }) = (&job.work, &job.stage) else {
             return None;
         };
+        let transfer = job.transfer();
         let tally = Self {
             succeeded: (end == JobEnd::Completed).into(),
             failed: (end == JobEnd::Failed).into(),
-            read_bytes: job.stats.read_bytes,
-            sent_bytes: job.stats.sent_bytes,
+            read_bytes: transfer.read_bytes,
+            sent_bytes: transfer.sent_bytes,
         };
         (end != JobEnd::Cancelled).then_some((at_ms, tally))
     }

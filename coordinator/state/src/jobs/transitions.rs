@@ -108,6 +108,7 @@ impl State {
             scheduled: new.scheduled,
             is_urgent,
             way_back_job: None,
+            source: None,
             domain,
         });
         Outcome::Jobs(vec![id])

@@ -10,7 +10,6 @@ use super::results;
 
 /// All lines that describe a job.
 pub(super) fn all(job: &api::Job) -> Vec<String> {
-    let stats = job.stats.unwrap_or_default();
     let mut lines = Vec::new();
     let mut line = |name: &str, text: String| {
         if !text.is_empty() {
@@ -23,6 +22,8 @@ pub(super) fn all(job: &api::Job) -> Vec<String> {
         line("vm", format!("{} ({})", job.vm_name, job.vm));
     }
     line("target", job.target_name.clone());
+    line("host", job.assigned_host.clone());
+    line("starts vm", job.starts_vm.map_or("", |starts| if starts { "yes" } else { "no" }).into());
     line("state", job.state.clone());
     line("reason", job.reason.clone());
     line("created", output::time(job.created_unix_ms));
@@ -35,10 +36,11 @@ pub(super) fn all(job: &api::Job) -> Vec<String> {
         line("ended", output::time(job.ended_unix_ms));
         line("results", results(job));
     }
-    line("read", format!("{}, sent {}", bytes(stats.read_bytes), bytes(stats.sent_bytes)));
+    line("read", format!("{}, sent {}", bytes(job.read_bytes), bytes(job.sent_bytes)));
     line("progress", progress(job, output::now()));
     if !job.point_id.is_empty() {
         line("point", point(job));
+        line("taken", point_time(job));
         line("damage", job.point_damage.clone());
     }
     for (label, text) in way_back(job) {
@@ -177,6 +179,16 @@ pub fn way_back(job: &api::Job) -> Vec<(&'static str, String)> {
         ));
     }
     lines
+}
+
+/// When the job's recovery point was taken, and whether it is gone.
+fn point_time(job: &api::Job) -> String {
+    let time = match job.point_taken_unix_ms {
+        0 => "at an unknown time".to_owned(),
+        taken_ms => output::time(taken_ms),
+    };
+
+    if job.point_exists { time } else { format!("{time}; the point is not in the fabric now") }
 }
 
 /// The recovery point of a backup with its kind and consistency.

@@ -101,8 +101,8 @@ impl Progress {
                 false => bar.disable_steady_tick(),
             }
             if self.lines {
-                let sent = bytes(stats.sent_bytes);
-                eprintln!("{name}: {message} (read {}, sent {sent})", bytes(stats.read_bytes));
+                let sent = bytes(job.sent_bytes);
+                eprintln!("{name}: {message} (read {}, sent {sent})", bytes(job.read_bytes));
                 *last_line = Instant::now();
             }
         }

@@ -1,4 +1,4 @@
-//! Which VM runs on which host, with the jobs that run there.
+//! Which VM runs on which host, with the jobs that run or wait there.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,12 +22,12 @@ pub(super) async fn show(call: Call) -> ApiResult<api::ClusterMap> {
     let state = &visible.state;
     let hosts = call.operator().list_hosts().hosts;
 
-    let unfinished = state.jobs.unfinished().filter(|job| !job.attempts.is_empty());
-    let mut jobs: Vec<_> = unfinished.collect();
+    let mut jobs: Vec<_> = state.jobs.unfinished().collect();
     let total_jobs = jobs.len();
-    jobs.truncate(MAX_JOBS);
+    let waiting: BTreeSet<_> =
+        jobs.iter().filter(|job| job.lease().is_none()).map(|job| &job.vm).collect();
+    let busy: BTreeSet<_> = state.jobs.running().map(|(job, _)| &job.vm).collect();
 
-    let busy: BTreeSet<_> = jobs.iter().map(|job| &job.vm).collect();
     let mut placed: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for (key, vm, protection) in visible.vms().filter(|(_, vm, _)| vm.gone_since_ms.is_none()) {
         placed
@@ -36,11 +36,15 @@ pub(super) async fn show(call: Call) -> ApiResult<api::ClusterMap> {
             .push((key, vm, protection));
     }
     let limit = (MAX_VMS / hosts.len().max(1)).max(MIN_VMS_PER_HOST);
+    let mut shown = BTreeSet::new();
     let hosts = hosts.into_iter().map(|host| {
         let mut vms = placed.remove(host.name.as_str()).unwrap_or_default();
         vms.sort_by_key(|&(key, vm, protection)| {
-            (!busy.contains(key), Reverse(protection.map(Protection::severity)), &vm.name)
+            let severity = protection.map(Protection::severity);
+            (!busy.contains(key), Reverse(severity), !waiting.contains(key), &vm.name)
         });
+        shown.extend(vms.iter().take(limit).map(|&(key, ..)| key));
+
         let listed = vms.iter().take(limit).map(|&(key, vm, protection)| api::MappedVm {
             vm: key.to_string(),
             name: vm.name.clone(),
@@ -49,8 +53,12 @@ pub(super) async fn show(call: Call) -> ApiResult<api::ClusterMap> {
         });
         api::MappedHost { host, vms: listed.collect(), total: vms.len() }
     });
+    let hosts = hosts.collect();
+
+    jobs.sort_by_key(|job| (job.lease().is_none(), !shown.contains(&job.vm)));
+    jobs.truncate(MAX_JOBS);
     Ok(api::ClusterMap {
-        hosts: hosts.collect(),
+        hosts,
         jobs: jobs::newest_first(&call.console, jobs.into_iter()).collect(),
         total_jobs,
         moves: latest_migrations(state, MAX_MIGRATIONS),

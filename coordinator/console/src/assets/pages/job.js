@@ -1,19 +1,21 @@
 // One job over all its hosts: its steps, its rate and its log.
 
-import { ask } from "../api.js";
+import { ask, askToEdit } from "../api.js";
 import { rateChart } from "../charts.js";
 import { confirm } from "../dialog.js";
 import { h, svg } from "../dom.js";
-import { bytes, clock, duration, exact, instant, moment } from "../format.js";
-import { followed, isOpen, jobButton, jobDuration, jobFailure, jobHosts, jobPage, jobProgress, jobState, jobSubject, jobType, sendsData } from "../job-parts.js";
-import { action, badge, card, causeAndRemedy, facts, id, may, pageTitle, problem, prose, screenshot, vmName, vmPage } from "../parts.js";
+import { bytes, clock, day, duration, exact, instant, moment } from "../format.js";
+import { followed, isOpen, jobButton, jobDuration, jobFailure, jobHosts, jobProgress, jobState, jobSubject, jobType, leftovers, sendsData } from "../job-parts.js";
+import { action, badge, card, causeAndRemedy, facts, id, may, me, pageTitle, problem, prose, shortId, vmName, vmPage } from "../parts.js";
+import { screenshot } from "../point-parts.js";
 import { restoreOutline } from "../restore-effects.js";
-import { definePage, frame } from "../routes.js";
+import { address, definePage, frame } from "../routes.js";
 import { supportCard } from "../support.js";
 import { table } from "../table.js";
 import { t, word } from "../texts.js";
 import "../texts/job.js";
 import "../texts/restore.js";
+import "../texts/standby-options.js";
 
 const NO_TIMELINE = { steps: [], samples: [] };
 
@@ -22,12 +24,18 @@ function loadTimeline(job) {
   return ask("GET", `/jobs/${encodeURIComponent(job)}/timeline`).catch(() => NO_TIMELINE);
 }
 
+/** A copy is in none of a scoped user's groups, and any VM may be deleted. */
+async function isListed(vm) {
+  if (!vm) return undefined;
+  return ask("GET", `/vms/${encodeURIComponent(vm)}`).then(() => true, (error) => error.status !== 404);
+}
+
 export const job = definePage("job", {
   topics: ["jobs"],
   async load({ job: wanted }) {
     const [found, timeline] = await Promise.all([ask("GET", `/jobs/${encodeURIComponent(wanted)}`), loadTimeline(wanted)]);
     const tested = found.job.type === "test_restore" && !isOpen(found.job) && (await ask("GET", `/vms/${encodeURIComponent(found.job.vm)}`).catch(() => ({}))).vm;
-    return { ...found, timeline, tested };
+    return { ...found, timeline, isListed: await isListed(found.job.restored_vm), tested };
   },
   job(data, news) {
     if (data.job.job_id !== news.job_id) return false;
@@ -39,26 +47,26 @@ export const job = definePage("job", {
     });
     return true;
   },
-  render({ job: shown, timeline, tested }) {
+  render({ job: shown, timeline, isListed: hasLink, tested }) {
     const isBackup = shown.kind === "backup";
-    // The counters are those of the last attempt.
-    const counter = (what) => (jobHosts(shown).length > 1 ? t("job.on", { what, host: jobHosts(shown).at(-1) }) : what);
     const remarks = shown.reasons.filter((reason) => !shown.warnings.includes(reason));
     const rates = rateChart(timeline.samples, shown.attempts);
     const picture = tested?.proof?.job_id === shown.job_id && screenshot(tested);
     return [
-      pageTitle([`${jobType(shown)}: `, shown.vm ? vmName(shown.vm, jobSubject(shown)) : jobSubject(shown), " ", jobState(shown)], shown.runs_from_point && discardButton(shown), jobButton(shown)),
+      pageTitle([`${jobType(shown)}: `, shown.vm ? vmName(shown.vm, jobSubject(shown)) : jobSubject(shown), " ", jobState(shown)], shown.runs_from_point && discardButton(shown), jobButton(shown), standbysLink(shown)),
       h("div", { class: "job-status" }, jobProgress(shown), verdict(shown)),
-      notices(shown).map((content) => h("div", { class: "notice" }, h("p", null, content))),
+      notices(shown, hasLink).map((content) => h("div", { class: "notice" }, h("p", null, content))),
       facts([
         [t("host"), jobHosts(shown).join(" → ") || t("none")],
+        shown.point_id && [t("pointToUse"), pointOf(shown)],
+        shown.starts_vm !== null && [t("job.power"), powerOf(shown)],
         [t("started"), instant(shown.created_unix_ms)],
         [t("took"), duration(jobDuration(shown))],
         shown.point_kind && [t("kind"), word("backup", shown.point_kind)],
         shown.consistency && [t("consistency"), word("level", shown.consistency)],
-        (isBackup || shown.stats?.read_bytes > 0) && [counter(t("read")), bytes(shown.stats?.read_bytes)],
-        sendsData(shown) && [counter(t("sent")), bytes(shown.stats?.sent_bytes)],
-        isBackup && !isOpen(shown) && [t("result"), outcome(shown)],
+        (isBackup || shown.read_bytes > 0) && [t("read"), transfer(shown, "read_bytes")],
+        sendsData(shown) && [t("sent"), transfer(shown, "sent_bytes")],
+        ["backup", "restore", "cleanup"].includes(shown.kind) && !isOpen(shown) && [t("result"), outcome(shown)],
         ["Id", id(shown.job_id)],
       ]),
       remarks.length > 0 && h("p", { class: "quiet" }, prose(remarks.join("; "))),
@@ -74,7 +82,7 @@ export const job = definePage("job", {
 function verdict(/** @type {Api.Job} */ job) {
   const hasError = job.state === "failed" || (job.state.startsWith("completed") && job.error_code);
   const hasLeftovers = job.state === "completed with warnings" && job.warnings.length === 0;
-  const warnings = hasLeftovers ? [t("job.leftovers")] : job.warnings;
+  const warnings = hasLeftovers ? [leftovers(job)] : job.warnings;
   return [
     hasError && job.reason && jobFailure(job, { level: "bad" }),
     warnings.map((warning) => problem({ level: "warn", ...causeAndRemedy(warning) })),
@@ -82,45 +90,70 @@ function verdict(/** @type {Api.Job} */ job) {
   ];
 }
 
-function outcome(/** @type {Api.Job} */ job) {
-  const data = job.data_safe ? badge("good", t("dataSafe")) : badge("plain", t("noData"));
-  return h("span", { class: "buttons" }, data, job.host_clean ? badge("good", t("hostClean")) : badge("warn", t("hostUnclean")));
+/** The link leads to the points of that day. */
+function pointOf(/** @type {Api.Job} */ { vm, point_id: point, point_taken_unix_ms: taken, point_exists: exists }) {
+  const time = taken > 0 && instant(taken);
+  if (!exists) return [time, " ", id(point), " ", h("span", { class: "tag" }, t("job.pointGone"))];
+  return [h("a", { href: address("vm", { vm, day: day(taken), selected: [point] }) }, time), " ", id(point)];
 }
 
-function notices(/** @type {Api.Job} */ job) {
+/** What was asked for. The state of the job says whether it came to that. */
+function powerOf(/** @type {Api.Job} */ job) {
+  if (!job.starts_vm) return t("job.staysOff");
+  return ["test_restore", "standby"].includes(job.type) ? t("job.startsForTest") : t("job.starts");
+}
+
+/** The bytes of all attempts, and the share of each host. */
+function transfer(/** @type {Api.Job} */ job, /** @type {"read_bytes" | "sent_bytes"} */ counter) {
+  const byHost = Map.groupBy(job.attempts.filter((attempt) => attempt[counter] > 0), (attempt) => attempt.host);
+  const share = ([host, attempts]) => t("job.on", { what: bytes(attempts.reduce((sum, one) => sum + one[counter], 0)), host });
+  return [bytes(job[counter]), byHost.size > 1 && h("small", { class: "quiet next" }, [...byHost].map(share).join(", "))];
+}
+
+/** An operation on standbys is repeated there, with its options. */
+function standbysLink(/** @type {Api.Job} */ job) {
+  return job.kind === "standby" && !me.scoped && h("a", { class: "button", href: address("standbys", {}) }, t("standbys"));
+}
+
+function outcome(/** @type {Api.Job} */ job) {
+  const data = job.data_safe ? badge("good", t("dataSafe")) : badge("plain", t("noData"));
+  return h("span", { class: "buttons" }, job.kind === "backup" && data, job.host_clean ? badge("good", t("hostClean")) : badge("warn", t("hostUnclean")));
+}
+
+function notices(/** @type {Api.Job} */ job, hasLink) {
   const name = job.target_name || job.vm_name;
   const isRestored = job.restored_vm && job.state.startsWith("completed") && !["test_restore", "rollback"].includes(job.type);
   return [
     followed(job),
     job.kind === "restore" && job.why,
     job.runs_from_point && !job.reason && t("job.runsFromPoint", { vm: name, host: job.host }),
-    isRestored && [t("restoredAs"), " ", h("a", { href: vmPage(job.restored_vm) }, `${name} · ${job.host}`)],
+    isRestored && [t("restoredAs"), " ", h(hasLink ? "a" : "span", { href: hasLink && vmPage(job.restored_vm) }, `${name} · ${job.host}`), hasLink === false && h("span", { class: "next" }, t("restore.notListed"))],
     job.way_back && wayBack(job),
   ].filter(Boolean);
 }
 
 /** Names the point with the state that the job has discarded, and goes back to it. */
 function wayBack(/** @type {Api.Job} */ job) {
-  const { point_id: point, power_on: powerOn, replaces, kept_until_unix_ms: until, earlier_point_ids: earlier } = job.way_back;
-  const name = job.target_name || job.vm_name;
-
-  const request = { point_id: point, power_on: powerOn };
-  const start = () => (job.type === "rollback" ? ask("POST", "/rollbacks", request) : ask("POST", "/restores", { ...request, overwrite: true, replace: replaces, new_guid: replaces !== "" }));
-  const submit = async () => (location.hash = jobPage((await start()).job));
-  const goBack = () => confirm({ title: t("job.goBackVm", { vm: name }), text: t("job.goBackNote"), name, yes: t("job.goBack"), submit });
+  const { point_id: pointId, kept_until_unix_ms: until, earlier_point_ids: earlier } = job.way_back;
+  const point = shortId(pointId);
+  const goBack = async () => (await import("../way-back.js")).goBack(job);
 
   return [
     until > 0 ? t("job.wayBackUntil", { point, time: moment(until) }) : t("job.wayBackHeld", { point }),
     " ",
-    earlier.length > 0 && `${t("job.wayBackEarlier", { points: earlier.join(", ") })} `,
+    earlier.length > 0 && `${t("job.wayBackEarlier", { points: earlier.map(shortId).join(", ") })} `,
     !isOpen(job) && may("restore-operator") && action(t("job.goBack"), goBack),
   ];
 }
 
 function discardButton(/** @type {Api.Job} */ job) {
-  const name = job.target_name || job.vm_name;
-  const submit = () => ask("POST", `/jobs/${job.job_id}/discard`);
-  return may("restore-operator") && action(t("job.discard"), () => confirm({ title: t("job.discardVm", { vm: name }), text: t("job.discardNote"), name, yes: t("job.discard"), submit }));
+  const discard = async () => {
+    const shown = await askToEdit(`/jobs/${job.job_id}`);
+    const name = shown.job.target_name || job.vm_name;
+    const submit = () => ask("POST", `/jobs/${job.job_id}/discard`, {}, shown);
+    return confirm({ title: t("job.discardVm", { vm: name }), text: t("job.discardNote"), name, yes: t("job.discard"), submit });
+  };
+  return may("restore-operator") && action(t("job.discard"), discard);
 }
 
 /** "moved", or "failed: why" as the word and the reason. */

@@ -3,7 +3,7 @@
 import { ask } from "../api.js";
 import { h } from "../dom.js";
 import { bytes, compareNames } from "../format.js";
-import { followed, isOpen, jobHosts, jobPage, jobProgress, jobState, jobType, updateJob } from "../job-parts.js";
+import { followed, isOpen, isWaiting, jobHosts, jobPage, jobProgress, jobState, jobType, updateJob } from "../job-parts.js";
 import { badge, card, firstSteps, pageTitle, severity, vmPage, when } from "../parts.js";
 import { address, definePage } from "../routes.js";
 import { table } from "../table.js";
@@ -27,13 +27,14 @@ export const map = definePage("map", {
   job: (data, news) => [updateJob(data.jobs, news), updateJob(data.recent, news)].some(Boolean),
   render({ hosts, jobs, moves, recent }) {
     if (hosts.length === 0) return [pageTitle(t("map")), firstSteps()];
-    const running = new Map(jobs.filter(isOpen).map((job) => [job.vm, job]));
+    // Of two jobs of one VM, the one that runs is shown.
+    const running = new Map(jobs.filter(isOpen).toSorted((a, b) => Number(isWaiting(b)) - Number(isWaiting(a))).map((job) => [job.vm, job]));
     const section = (host) => (host.hypervisor === "none" ? t("map.guests") : host.realm);
     const realms = [...new Set(hosts.map(({ host }) => section(host)))].sort(compareNames);
     const ordered = hosts.toSorted((a, b) => compareNames(a.host.name, b.host.name));
     const isLarge = hosts.length > MAX_DETAILED_HOSTS;
     const realm = (name) => h("section", { "data-key": name }, h("h2", null, name), h("div", { class: "hosts" }, ordered.filter(({ host }) => section(host) === name).map((one) => hostCard(one, running, isLarge))));
-    const legend = [["good", t("condition.protected")], ["busy", t("map.running")], ["warn", t("map.soon")], ["bad", t("map.now")]];
+    const legend = [["good", t("condition.protected")], ["busy", t("map.running")], ["plain", t("map.waiting")], ["warn", t("map.soon")], ["bad", t("map.now")]];
     animateMoves();
     return [
       pageTitle(t("map"), legend.map(([level, text]) => badge(level, text))),
@@ -44,20 +45,23 @@ export const map = definePage("map", {
 });
 
 function hostCard(/** @type {Api.MappedHost} */ { host, vms: listed, total }, running, isLarge) {
-  const vms = listed.filter((vm, place) => !isLarge || place < FEW_VMS || running.has(vm.vm));
+  const vms = listed.filter((vm, place) => !isLarge || place < FEW_VMS || (running.has(vm.vm) && !isWaiting(running.get(vm.vm))));
   const list = address("vms", { host: host.name });
   const sorted = vms.toSorted((a, b) => running.has(b.vm) - running.has(a.vm) || compareNames(a.name, b.name));
   return h(
     "section",
     { class: "card host", "data-key": host.name },
     h("h3", null, h("a", { href: list }, host.name), host.state === "up" ? h("span", { class: "quiet" }, t("vmCount", { n: total })) : badge(host.state.startsWith("up") ? "warn" : "bad", word("host", host.state))),
+    host.jobs_pending > 0 && h("p", null, h("a", { href: address("jobs", { host: host.name, state: "pending" }) }, t("job.waitingCount", { n: host.jobs_pending }))),
     h("ul", { class: "tiles" }, sorted.map((vm) => tile(vm, running.get(vm.vm)))),
     total > vms.length && h("p", null, h("a", { href: list }, t("andMore", { n: total - vms.length }))),
   );
 }
 
 function tile(/** @type {Api.MappedVm} */ vm, /** @type {Api.Job} */ job) {
-  const level = job ? "busy" : severity(vm);
+  // A job that waits hides no problem of its VM.
+  const ofWaiting = severity(vm) === "good" ? "plain" : severity(vm);
+  const level = !job ? severity(vm) : isWaiting(job) ? ofWaiting : "busy";
   const state = word("condition", vm.condition);
   const name = h("a", { href: job ? jobPage(job) : vmPage(vm.vm), title: `${vm.name}: ${state}` }, badge(level, h("span", null, vm.name.replace(/^guest:/, ""))), h("span", { class: "unseen" }, state));
   const work = job && [h("small", null, `${jobType(job)}: ${word("state", job.state)}`), jobProgress(job), followed(job) && h("small", { class: "followed" }, followed(job))];

@@ -3,14 +3,14 @@
 import { ask, query as toQuery } from "../api.js";
 import { capacityChart, protectionChart, rpoChart } from "../charts.js";
 import { h } from "../dom.js";
-import { bytes } from "../format.js";
-import { isOpen, jobHosts, jobPage, jobState, jobStatus, jobSubject, jobType, updateJob } from "../job-parts.js";
+import { bytes, zone } from "../format.js";
+import { isOpen, isWaiting, jobHosts, jobPage, jobState, jobStatus, jobSubject, jobType, updateJob } from "../job-parts.js";
 import { helpLink } from "../manual.js";
 import { badge, card, condition, firstSteps, kindTag, may, me, pageTitle, problem, recoverLink, severity, vmName, vmPage, vmProblem, when } from "../parts.js";
 import { address, definePage } from "../routes.js";
 import { fabricRecovery, recoveryColumns } from "../recovery.js";
 import { remedyButtons } from "../remedies.js";
-import { dayStrip, resultCounts, runTable, zone } from "../run-parts.js";
+import { dayStrip, resultCounts, runTable } from "../run-parts.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
 import { t } from "../texts.js";
@@ -37,7 +37,8 @@ export const overview = definePage("overview", {
     return { ...found, recentRuns, trends: found.total > 0 && (await loadTrends(found.total)) };
   },
   job(data, news) {
-    if (!updateJob(data.jobs, news) && isOpen(news) && news.state !== "pending") data.jobs.unshift(news);
+    if (!updateJob(data.jobs, news) && isRunning(news)) data.jobs.unshift(news);
+    updateJob(data.pending_jobs, news);
     return true;
   },
   render(data) {
@@ -64,7 +65,7 @@ export const overview = definePage("overview", {
         data.trends?.protection.length > 0 && [card(h("a", { href: "#/report" }, t("overview.protection")), protectionChart(data.trends.protection)), card(h("a", { href: address("vms", { sort: "newest" }) }, t("overview.rpo")), rpoChart(data.trends))],
         room,
       ),
-      h("div", { class: "cards" }, runningCard(data), !isAlarming && alarmCard(data), data.moves?.length > 0 && card(h("a", { href: "#/map" }, t("moves")), moveList(data.moves))),
+      h("div", { class: "cards" }, jobCards(data), !isAlarming && alarmCard(data), data.moves?.length > 0 && card(h("a", { href: "#/map" }, t("moves")), moveList(data.moves))),
       protectedCard(data),
     ];
   },
@@ -95,18 +96,29 @@ function riskTable(/** @type {Api.Vm[]} */ vms) {
   return table(columns, vms, { label: t("worstFirst"), key: (vm) => vm.vm });
 }
 
-function runsCard(/** @type {Api.RunSummary} */ { counts, runs, days }) {
-  const hasHistory = days.some((day) => Object.values(day.counts).some(Boolean));
+function runsCard(/** @type {Api.RunSummary} */ { counts, left_out, runs, days }) {
+  const hasHistory = days.some((day) => day.result);
   if (runs.length === 0 && !hasHistory) return null;
-  const recent = runs.length > 0 ? [h("p", null, resultCounts(counts)), runTable(runs, { label: t("run.lastHours") })] : h("p", { class: "quiet" }, t("run.none"));
+  const recent = runs.length > 0 ? [h("p", null, resultCounts(counts, { left_out })), runTable(runs, { label: t("run.lastHours") })] : h("p", { class: "quiet" }, t("run.none"));
   return card(h("a", { href: "#/runs" }, t("run.lastHours")), recent, h("h3", null, t("run.lastDays", { n: days.length })), dayStrip(days));
 }
 
-function runningCard(/** @type {Api.Overview} */ { jobs, jobs_running: total }) {
-  const running = jobs.filter(isOpen).slice(0, MAX_CARD_ROWS);
+function isRunning(/** @type {Api.Job} */ job) {
+  return isOpen(job) && !isWaiting(job);
+}
+
+function jobCards(/** @type {Api.Overview} */ { jobs, jobs_running: running, pending_jobs: pending, jobs_pending: waiting }) {
+  return [
+    jobCard(t("running"), "running", jobs.filter(isRunning), running),
+    jobCard(t("overview.waiting", { n: waiting }), "pending", pending.filter(isWaiting), waiting),
+  ];
+}
+
+function jobCard(title, state, /** @type {Api.Job[]} */ jobs, total) {
+  const href = address("jobs", { state });
   const row = (job) => h("li", { "data-key": job.job_id }, h("div", { class: "spread" }, h("a", { href: jobPage(job), class: "name" }, jobSubject(job)), h("span", { class: "quiet" }, `${jobType(job)} · ${jobHosts(job).join(" → ")}`)), jobStatus(job) ?? jobState(job));
-  const more = total > MAX_CARD_ROWS && h("p", null, h("a", { href: address("jobs", { state: "running" }) }, t("showAll", { n: total })));
-  return running.length > 0 && card(h("a", { href: "#/jobs" }, t("running")), h("ul", { class: "rows" }, running.map(row)), more);
+  const more = total > MAX_CARD_ROWS && h("p", null, h("a", { href }, t("showAll", { n: total })));
+  return jobs.length > 0 && card(h("a", { href }, title), h("ul", { class: "rows" }, jobs.slice(0, MAX_CARD_ROWS).map(row)), more);
 }
 
 /** VMs that are not backed up have a list of their own. */

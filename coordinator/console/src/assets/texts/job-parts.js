@@ -60,6 +60,11 @@ addTexts({
   "state.comparing files": ["comparing files", "vergleicht Dateien", "正在比较文件"],
   "job.waitsForOperator": ["the VM runs; the job waits", "die VM läuft; der Auftrag wartet", "虚拟机运行中，任务等待中"],
   "job.withWarnings": ["With warnings", "Mit Warnungen", "有警告"],
+  "job.waiting": ["Waiting", "Wartende", "等待中"],
+  "job.waitingCount": ["{n} waiting", "{n} {n|wartet|warten}", "{n} 个等待中"],
+  "job.cleanedLater": ["Its host was cleaned up later.", "Sein Host wurde später aufgeräumt.", "其主机已在之后清理。"],
+  "job.stopsCleanup": ["A host is removing what its job has written. If you cancel now, that stays behind.", "Ein Host entfernt gerade, was sein Auftrag geschrieben hat. Wenn Sie jetzt abbrechen, bleibt es zurück.", "主机正在删除任务写入的内容。现在取消，这些内容将残留。"],
+  "job.cancelsSwitch": ["This cancels the whole failover or failback.", "Dies bricht das ganze Failover oder Failback ab.", "这将取消整个故障转移或故障恢复。"],
   "job.cancelled": ["Cancelled", "Abgebrochen", "已取消"],
   "job.leftovers": ["The job has not cleaned up on its host yet. Outrider keeps trying.", "Der Auftrag hat auf seinem Host noch nicht aufgeräumt. Outrider versucht es weiter.", "该任务尚未在其主机上完成清理。Outrider 会继续尝试。"],
 });

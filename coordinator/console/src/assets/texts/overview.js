@@ -17,6 +17,7 @@ addTexts({
   worstFirst: ["Need attention, worst first", "Braucht Aufmerksamkeit, Dringendes zuerst", "需要处理，最严重的在前"],
   noSchedule: ["Not backed up on a schedule right now", "Zurzeit nicht nach Zeitplan gesichert", "目前不按计划备份"],
   running: ["Running now", "Läuft gerade", "正在运行"],
+  "overview.waiting": ["{n} {n|job is|jobs are} waiting", "{n} {n|Auftrag wartet|Aufträge warten}", "{n} 个任务等待中"],
   room: ["Storage space", "Platz", "空间"],
   daysLeft: ["Full in about {n} {n|day|days} at the pace of the last week", "Voll in etwa {n} {n|Tag|Tagen}, wenn es weitergeht wie in der letzten Woche", "按最近一周的速度，大约 {n} 天后用满"],
   noPace: ["A forecast appears after two days of backups.", "Wie lange der Platz reicht, zeigt sich nach zwei Tagen mit Sicherungen.", "备份两天后会显示空间还能用多久。"],

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use outrider_api as api;
 use outrider_control::protection::{Condition, ProtectionOverview};
 use outrider_control::schedule::LeaderFacts;
-use outrider_control::wire;
+use outrider_control::{job_facts, wire};
 use outrider_proto::ids::VmKey;
 use outrider_proto::model::HostFeature;
 use outrider_state::State;
@@ -25,8 +25,10 @@ pub(crate) fn hosts(
         *vms.entry(host).or_default() += 1;
     }
     let mut jobs: BTreeMap<&str, u32> = BTreeMap::new();
-    for (_, lease) in state.jobs.running() {
-        *jobs.entry(lease.host.as_str()).or_default() += 1;
+    let mut pending_jobs: BTreeMap<&str, u32> = BTreeMap::new();
+    for job in state.jobs.unfinished() {
+        let counts = if job.lease().is_some() { &mut jobs } else { &mut pending_jobs };
+        *counts.entry(job_facts::host(state, job).unwrap_or_default()).or_default() += 1;
     }
     state
         .hosts
@@ -45,6 +47,7 @@ pub(crate) fn hosts(
             hypervisor: host.hypervisor.clone(),
             vms: vms.get(name.as_str()).copied().unwrap_or_default(),
             jobs: jobs.get(name.as_str()).copied().unwrap_or_default(),
+            jobs_pending: pending_jobs.get(name.as_str()).copied().unwrap_or_default(),
             last_heard_unix_ms: heard.get(name).copied().unwrap_or_default(),
             backup_limit: host.backup_limit,
             restore_limit: host.restore_limit,
@@ -121,6 +124,9 @@ pub(crate) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>
                 disks: disks(&vm.disks),
                 group_id: group.map(|(id, _)| id.to_string()).unwrap_or_default(),
                 group_name: group.map(|(_, g)| g.name.clone()).unwrap_or_default(),
+                group_paused_by: group
+                    .and_then(|(_, group)| Some(group.paused.as_ref()?.by.clone()))
+                    .unwrap_or_default(),
                 last_point_unix_ms: protection
                     .and_then(|found| found.newest_ms)
                     .unwrap_or_default(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use outrider_api as api;
+use outrider_control::job_facts;
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_proto::time::DAY_MS;
 use outrider_state::State;
@@ -140,7 +141,7 @@ impl JobFilter {
 
         let views = self.listed(visible).skip(skipped_jobs).map(move |job| match job {
             ListedJob::OfHost(job) => view::job(&whole, &outlook, job),
-            ListedJob::OfStorage(job) => storage_job_view(job, &outlook),
+            ListedJob::OfStorage(job) => storage_job_view(&whole, &outlook, job),
         });
         Ok(views.filter(move |job| !needs_views || job.state == wanted_state).skip(skipped_views))
     }
@@ -151,7 +152,7 @@ impl JobFilter {
         let mut of_storage = visible.job_log.newest_first(self.vms.as_ref()).peekable();
 
         std::iter::from_fn(move || {
-            while of_hosts.next_if(|job| !self.takes(job)).is_some() {}
+            while of_hosts.next_if(|job| !self.takes(visible, job)).is_some() {}
             let created_ms = of_hosts.peek().map(|job| job.created_ms);
 
             while let Some(job) = of_storage.next_if(|job| Some(job.started_ms) > created_ms) {
@@ -163,10 +164,11 @@ impl JobFilter {
         })
     }
 
-    fn takes(&self, job: &Job) -> bool {
+    fn takes(&self, state: &State, job: &Job) -> bool {
         let may_be_in_state = match job.stage {
+            JobStage::Pending { .. } if self.state == "pending" => true,
             _ if job.vm.is_log() && self.vms.is_none() => false,
-            JobStage::Pending { .. } => ["", "pending"].contains(&self.state.as_str()),
+            JobStage::Pending { .. } => self.state.is_empty(),
             JobStage::Leased(_) => true,
             JobStage::Ended { end, .. } => self.takes_end(end, Some(&job.vm)),
         };
@@ -175,7 +177,9 @@ impl JobFilter {
             && job.created_ms >= self.since_ms
             && ["", job.work.name(), view::job_type(job.work.kind()).as_str()]
                 .contains(&self.kind.as_str())
-            && (self.host.is_empty() || job.was_held_by(&self.host))
+            && (self.host.is_empty()
+                || job.was_held_by(&self.host)
+                || job_facts::host(state, job) == Some(self.host.as_str()))
     }
 
     fn takes_storage_job(&self, job: &StorageJob) -> bool {
@@ -202,10 +206,11 @@ impl JobFilter {
 /// The job of a host or of storage nodes.
 pub(crate) fn find(state: &State, outlook: &JobOutlook, id: JobId) -> Option<api::Job> {
     let of_host = state.jobs.get(id).map(|job| view::job(state, outlook, job));
-    of_host.or_else(|| Some(storage_job_view(state.job_log.storage_job(id)?, outlook)))
+    of_host.or_else(|| Some(storage_job_view(state, outlook, state.job_log.storage_job(id)?)))
 }
 
-fn storage_job_view(job: &StorageJob, outlook: &JobOutlook) -> api::Job {
+fn storage_job_view(state: &State, outlook: &JobOutlook, job: &StorageJob) -> api::Job {
+    let point = job.point.and_then(|id| state.points.get(&id));
     let progress = outlook.storage_progress.get(&job.id).filter(|_| job.end.is_none());
     let bytes = progress.map_or(job.bytes, |progress| progress.done_bytes);
     let mut stats = api::BackupStats::default();
@@ -223,6 +228,8 @@ fn storage_job_view(job: &StorageJob, outlook: &JobOutlook) -> api::Job {
             .end
             .map_or("", |(end, _)| if end == JobEnd::Completed { "done" } else { state })
             .to_owned(),
+        read_bytes: stats.read_bytes,
+        sent_bytes: stats.sent_bytes,
     };
     api::Job {
         job_id: job.id.to_string(),
@@ -233,7 +240,10 @@ fn storage_job_view(job: &StorageJob, outlook: &JobOutlook) -> api::Job {
         state: state.to_owned(),
         reason: job.message.clone(),
         host: job.node.clone(),
+        assigned_host: job.node.clone(),
         attempts: vec![attempt],
+        read_bytes: stats.read_bytes,
+        sent_bytes: stats.sent_bytes,
         stats: Some(stats),
         total_bytes: progress.map_or(0, |progress| progress.total_bytes),
         created_unix_ms: job.started_ms,
@@ -241,6 +251,8 @@ fn storage_job_view(job: &StorageJob, outlook: &JobOutlook) -> api::Job {
         data_safe: matches!(job.end, Some((JobEnd::Completed, _))),
         host_clean: true,
         point_id: job.point.map(|id| id.to_string()).unwrap_or_default(),
+        point_taken_unix_ms: point.map_or(job.point_taken_ms, |point| point.taken_ms),
+        point_exists: point.is_some(),
         target_name: job.target.clone(),
         ..api::Job::default()
     }

@@ -5,13 +5,15 @@ use outrider_api::text;
 use outrider_control::protection::flaws;
 use outrider_control::remedies::for_failed_job;
 use outrider_control::schedule::WaitReason;
-use outrider_control::{job_messages, schedule, way_back, wire};
+use outrider_control::{job_facts, job_messages, schedule, way_back, wire};
 use outrider_proto::error_code;
 use outrider_proto::model::legacy;
 use outrider_settings::policy::consistency_name;
 use outrider_state::State;
 use outrider_state::facts::{BackupKind, RunStats};
-use outrider_state::jobs::{HookRun, Job, JobEnd, JobKind, JobStage, RestoreKind, Work};
+use outrider_state::jobs::{
+    Attempt, HookRun, Job, JobEnd, JobKind, JobStage, RestoreKind, Transfer, Work,
+};
 
 use crate::leader::JobOutlook;
 
@@ -55,8 +57,15 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> api::Job {
     };
     let runs_from_point =
         !phase.is_empty() && progress.as_ref().is_some_and(|progress| progress.runs_from_point);
-    let (stats, total_bytes) =
-        progress.map_or((job.stats, 0), |progress| (progress.stats, progress.total_bytes));
+    let reported = |epoch| outlook.transfers.get(&(job.id, epoch)).copied();
+    let attempts = job.attempts.iter().map(|one| attempt(job, one, reported(one.epoch)));
+    let attempts = Vec::from_iter(attempts);
+    let transfer = job.transfer_with(reported);
+    let (stats, total_bytes) = progress.map_or_else(
+        || (last_stats(job, &attempts), 0),
+        |progress| (progress.stats, progress.total_bytes),
+    );
+    let source = job_facts::source_point(state, job);
     let (point_id, backup_kind) = match &job.work {
         Work::Backup { kind, .. } => {
             (job.committed.map(|p| p.to_string()).unwrap_or_default(), kind_name(*kind))
@@ -66,7 +75,10 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> api::Job {
             kind_name(BackupKind::Incremental),
         ),
         Work::Restore(restore) => (restore.point.to_string(), String::new()),
-        Work::Standby(job) => (job.work.point_id.clone(), String::new()),
+        Work::Standby(job) => {
+            let id = source.map_or_else(|| job.work.point_id.clone(), |point| point.id.to_string());
+            (id, String::new())
+        }
         Work::Cleanup { .. } => (String::new(), String::new()),
     };
     let target_name = match &job.work {
@@ -140,14 +152,24 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> api::Job {
         state: shown,
         reason,
         host,
-        attempts: job.attempts.iter().map(|one| attempt(job, one)).collect(),
+        assigned_host: job_facts::host(state, job).unwrap_or_default().to_owned(),
+        attempts,
+        read_bytes: transfer.read_bytes,
+        sent_bytes: transfer.sent_bytes,
         stats: Some((&wire::stats(&stats)).into()),
         total_bytes,
         adopted_bytes,
         created_unix_ms: job.created_ms,
         ended_unix_ms: ended,
         data_safe: job.data_safe,
-        host_clean: job.host_clean,
+        host_clean: job_facts::is_host_clean(state, job),
+        is_cleaning_up: job_facts::is_cleaning_up(job),
+        starts_vm: job_facts::starts_vm(job),
+        point_taken_unix_ms: source
+            .map(|source| source.taken_ms)
+            .or(point.map(|point| point.taken_ms))
+            .unwrap_or_default(),
+        point_exists: point_id.parse().is_ok_and(|id| state.points.get(&id).is_some()),
         point_id,
         backup_kind,
         warnings,
@@ -162,6 +184,18 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> api::Job {
         steps: Vec::new(),
         outline: None,
         way_back: way_back::describe(state, job, outlook.delete_delay_ms),
+    }
+}
+
+/// An attempt that was cancelled or interrupted has no result, but it has reported its bytes.
+fn last_stats(job: &Job, attempts: &[api::JobAttempt]) -> RunStats {
+    match attempts.iter().rfind(|attempt| attempt.read_bytes > 0) {
+        Some(&api::JobAttempt { read_bytes, sent_bytes, .. })
+            if job.stats == RunStats::default() =>
+        {
+            RunStats { read_bytes, sent_bytes, ..job.stats }
+        }
+        _ => job.stats,
     }
 }
 
@@ -212,7 +246,8 @@ fn ended_word(job: &Job, end: JobEnd, warnings: &[String]) -> &'static str {
     }
 }
 
-fn attempt(job: &Job, attempt: &outrider_state::jobs::Attempt) -> api::JobAttempt {
+fn attempt(job: &Job, attempt: &Attempt, reported: Option<Transfer>) -> api::JobAttempt {
+    let Transfer { read_bytes, sent_bytes } = reported.unwrap_or_else(|| job.transfer_of(attempt));
     let end = match attempt.end.split_once(": ") {
         Some((word, why)) => format!("{word}: {}", job_messages::readable(job, why)),
         None => attempt.end.clone(),
@@ -224,5 +259,7 @@ fn attempt(job: &Job, attempt: &outrider_state::jobs::Attempt) -> api::JobAttemp
         started_unix_ms: attempt.started_ms,
         ended_unix_ms: attempt.ended_ms,
         end,
+        read_bytes,
+        sent_bytes,
     }
 }
