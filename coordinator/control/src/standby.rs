@@ -1,5 +1,6 @@
 //! Gives the VMs of a standby policy their standbys, keeps these current, and drives their operations.
 
+pub mod destination;
 mod disks;
 pub mod downtime;
 mod fitness;
@@ -268,6 +269,13 @@ pub(crate) fn wanted_point<'s>(
     latest
         .filter(|it| is_undone || state.is_ahead_of_standby(it, standby))
         .or(held.filter(|_| !is_undone))
+}
+
+/// The point that takes the place of a standby's changed data.
+fn resync_point<'s>(state: &'s State, vm: &VmKey, standby: &Standby) -> Option<&'s Point> {
+    let clean = state.unusual_change_of(vm).map(|(point, _)| state.last_intact(point));
+
+    clean.or(state.latest(vm)).or(state.standby_point(standby))
 }
 
 fn routine(

@@ -16,6 +16,7 @@ mod refusals;
 mod restores;
 mod retention;
 mod settings;
+mod standby_facts;
 mod standby_points;
 mod standbys;
 mod status;

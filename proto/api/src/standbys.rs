@@ -13,21 +13,21 @@ calls! {
     standby_calls;
 
     /// the standby VMs, and their policies
-    list: GET "/standbys" () -> StandbyList, Viewer, unscoped;
+    list: GET "/standbys" () -> StandbyList, Viewer, unscoped, previews;
     /// the standby of a VM
     show: GET "/vms/{vm}/standby" () -> Standby, Viewer, unscoped;
     /// begin a test, a failover, a failback or another operation
     operate: POST "/standbys/operations" (StandbyRequest) -> StandbyList, RestoreOperator, unscoped,
-        example(r#"{"operation": "test", "group": "nightly"}"#);
+        confirms, example(r#"{"operation": "test", "group": "nightly"}"#);
     /// what an operation would do; changes nothing
     plan: POST "/standbys/plan" (StandbyRequest) -> StandbyPlans, RestoreOperator, unscoped,
-        unaudited, idempotent, coded_objections,
+        unaudited, idempotent, coded_objections, previews,
         example(r#"{"operation": "planned_failover", "group": "nightly"}"#);
     /// set the standby policy of a group
     enable: POST "/groups/{group}/standby" (StandbyPolicy) -> StandbyList, Admin, idempotent,
-        example(r#"{"hosts": ["dr1"], "switches": {"*": "DR"}}"#);
+        edits, example(r#"{"hosts": ["dr1"], "switches": {"*": "DR"}}"#);
     /// remove it; the standbys stay
-    disable: DELETE "/groups/{group}/standby" () -> StandbyList, Admin, idempotent;
+    disable: DELETE "/groups/{group}/standby" () -> StandbyList, Admin, idempotent, edits;
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -64,6 +64,24 @@ pub struct StandbyPlan {
     /// Obstacles that hosts report have none.
     #[serde(default)]
     pub option: Option<String>,
+    /// False if the VM is left out. An obstacle that a host has reported is checked again during the
+    /// operation. The following keys are empty for a VM that is left out.
+    #[serde(default)]
+    pub is_attempted: bool,
+    /// That has the VM afterwards, or its standby.
+    #[serde(default)]
+    pub host: String,
+    /// Empty if the data stays as it is, or comes from a backup that is yet to be taken.
+    #[serde(default)]
+    pub point_id: String,
+    #[serde(default)]
+    pub point_taken_unix_ms: u64,
+    /// A test starts it on an isolated network, and turns it off again.
+    #[serde(default)]
+    pub starts_vm: bool,
+    /// No host can confirm that the original is off, so the caller vouches for that.
+    #[serde(default)]
+    pub original_may_run: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -81,7 +99,7 @@ impl StandbyPlan {
         items.sort_by_key(|it| last.iter().position(|kind| *kind == it.kind));
         let is_possible = items.iter().all(|it| it.kind != rpc::PlanItem::OBSTACLE);
         let items = items.into_iter().map(|it| StandbyPlanItem { kind: it.kind, text: it.text });
-        Self { name, is_possible, items: items.collect(), option: None }
+        Self { name, is_possible, items: items.collect(), ..Self::default() }
     }
 }
 

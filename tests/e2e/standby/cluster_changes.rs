@@ -89,7 +89,7 @@ async fn a_vm_keeps_its_mac_address_on_new_hardware_after_the_originals_points_a
     let reader = Reader(vec![("hv1", "alpha".into()), ("hv3", "gamma".into())]);
     reader.follow(fabric, "guides/standby.md", "Fail over in a disaster");
     let again = "standby failover --group gold --unplanned --before 1s";
-    refuses(fabric, again, "name it with --vm");
+    refuses(fabric, again, "name the VM instead of its group");
 
     fabric.operator.placed_on("web", "dr1").await;
     fabric.operator.backed_up("web", BackupKind::Incremental).await;

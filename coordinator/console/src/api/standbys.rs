@@ -11,6 +11,7 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn list(call: Call) -> ApiResult<api::StandbyList> {
+    call.operator().decide_standby_policies(None)?;
     Ok(call.operator().list_standbys())
 }
 
@@ -27,9 +28,19 @@ async fn plan(call: Call, request: api::StandbyRequest) -> ApiResult<api::Standb
 }
 
 async fn enable(call: Call, policy: api::StandbyPolicy) -> ApiResult<api::StandbyList> {
-    Ok(call.operator().set_standby_policy(&call.parameter("group"), Some(policy)).await?)
+    set_policy(&call, Some(policy)).await
 }
 
 async fn disable(call: Call) -> ApiResult<api::StandbyList> {
-    Ok(call.operator().set_standby_policy(&call.parameter("group"), None).await?)
+    set_policy(&call, None).await
+}
+
+async fn set_policy(
+    call: &Call,
+    policy: Option<api::StandbyPolicy>,
+) -> ApiResult<api::StandbyList> {
+    let group = call.parameter("group");
+
+    call.operator().decide_standby_policies(Some(&group))?;
+    Ok(call.operator().set_standby_policy(&group, policy).await?)
 }

@@ -8,13 +8,12 @@ use outrider_state::State;
 use outrider_state::facts::Consistency;
 use outrider_state::jobs::{NewJob, Work};
 use outrider_state::points::Point;
-use outrider_state::retention::moment;
 use outrider_state::standby::{Advance, Operation, Standby, Step};
-use outrider_state::workloads::BranchKind;
 
+use super::destination::Destination;
 use super::stalls::storage_problem;
 use super::steps::{CurrentStep, running_original};
-use super::warnings::{lacking_disks, precautions, started_point, warnings};
+use super::warnings::{precautions, warnings};
 use super::{disks, downtime, sides};
 use crate::context::Context;
 use crate::instances::{InstanceStatus, Instances, present};
@@ -326,7 +325,7 @@ pub fn outline(
 ) -> Option<(Vec<PlanItem>, Vec<NewJob>)> {
     let (state, steps) = (cx.state, operation.plan(original, cx.state).ok()?);
     let (standby, mut jobs) = (&state.standbys.vms[original], Vec::new());
-    let mut items = effect(state, original, operation);
+    let mut items = Destination::of(state, original, operation).items();
     let described = Vec::from_iter(steps.iter().map(|it| it.describe()));
     items.push(PlanItem::new("steps", described.join(", ")));
     let admitted = Some(operation.log.warnings.clone()).filter(|it| !it.is_empty());
@@ -400,69 +399,4 @@ pub fn probe(vm: &VmKey, host: &str, live: &LeaderFacts, cx: &Context<'_>) -> Op
         Ok(Advance::StartJob(job)) => Some(*job),
         _ => None,
     }
-}
-
-/// Where the VM runs afterwards, and with which data.
-fn effect(state: &State, key: &VmKey, operation: &Operation) -> Vec<PlanItem> {
-    let (standby, home) = (&state.standbys.vms[key], host_of(state, key));
-    let (name, home) = (&standby.name, home.unwrap_or(&operation.options.to_host));
-    let last = || Some("a last backup, which is taken after the shutdown".to_owned());
-    let standby_host = state.moved_standby_host(standby).unwrap_or(&standby.host);
-    let (host, point, data) = match operation.kind {
-        Kind::PlannedFailover if lacking_disks(state, key, operation) > 0 => {
-            let data = "the disks that are not backed up stay behind, and the VM runs without them";
-            (&standby.host, last(), data.to_owned())
-        }
-        Kind::PlannedFailover => (&standby.host, last(), "nothing is lost".to_owned()),
-        Kind::UnplannedFailover if standby.failover.is_none() || operation.point.is_some() => {
-            let (id, taken_ms) = match started_point(state, standby, operation) {
-                Some(point) => (point.id.to_string(), point.taken_ms),
-                None => (standby.report.point_id.clone(), standby.report.taken_unix_ms),
-            };
-            let mut lost = format!("the standby lacks what was written after {}", moment(taken_ms));
-            if standby.failover.is_some() {
-                lost += "; the running standby is shut down, and its changes are kept only as \
-                         recovery points";
-            }
-            (&standby.host, Some(id), lost)
-        }
-        Kind::UnplannedFailover => (standby_host, None, "the standby starts as it is".into()),
-        Kind::Failback if state.is_standby_lost(standby) => {
-            let point = standby.active().and_then(|it| state.latest(it));
-            (
-                home,
-                point.map(|it| it.id.to_string()),
-                "the original gets the data of the standby's last backup".to_owned(),
-            )
-        }
-        Kind::Failback => {
-            let label = BranchKind::Original.label(name);
-            let kept =
-                format!("the original's present data is kept as recovery points of \"{label}\"");
-            (home, last(), format!("the original gets all changes of the standby; {kept}"))
-        }
-        Kind::Undo => match &standby.failover {
-            Some(_) => {
-                // The recorded time is that of the last change to another point, or of a late report.
-                let since = if standby.follows_failed_failback() {
-                    "the failed failback"
-                } else {
-                    "it first took the original's place"
-                };
-                let discarded = format!(
-                    "all changes of the standby since {since} are discarded, and kept only as \
-                     recovery points of \"{}\"",
-                    BranchKind::Standby.label(name)
-                );
-                (home, standby.overwritten.map(|point| point.to_string()), discarded)
-            }
-            None => (home, None, "the VM is not failed over: the original starts as it is".into()),
-        },
-        Kind::Commit => {
-            (standby_host, None, "nothing is deleted, but you can no longer fail back".into())
-        }
-        _ => return Vec::new(),
-    };
-    let lines = [("host", Some(host.clone())), ("point", point), ("data", Some(data))];
-    lines.into_iter().filter_map(|(kind, text)| Some(PlanItem::new(kind, text?))).collect()
 }

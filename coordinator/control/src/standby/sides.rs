@@ -71,8 +71,8 @@ pub(super) fn obstacle(
             if operation.point.is_none() && state.has_undone_data(original, standby) =>
         {
             Some(format!(
-                "it still has the changes that its undo has discarded: start it with the \
-                 original's data with --vm and `--point latest`; if the storage nodes are \
+                "it still has the changes that its undo has discarded: for the original's \
+                 data, fail this VM over alone with `--point latest`; if the storage nodes are \
                  lost, start it with those changes with {}",
                 local_failover(standby)
             ))

@@ -262,15 +262,10 @@ impl CurrentStep<'_> {
                 StandbyAction::Update,
                 Some(self.point(super::wanted_point(state, original, standby))?),
             ),
-            Step::Resync => {
-                let clean =
-                    state.unusual_change_of(original).map(|(point, _)| state.last_intact(point));
-                let latest = state.latest(original);
-                at_standby(
-                    StandbyAction::Resync,
-                    Some(self.point(clean.or(latest).or(state.standby_point(standby)))?),
-                )
-            }
+            Step::Resync => at_standby(
+                StandbyAction::Resync,
+                Some(self.point(super::resync_point(state, original, standby))?),
+            ),
             Step::Verify => {
                 let held = state.point_on_standby(standby);
                 at_standby(

@@ -2,7 +2,6 @@
 
 use outrider_proto::ids::VmKey;
 use outrider_proto::rpc::{StandbyOperation as Kind, StandbyPhase};
-use outrider_proto::shell::quote;
 use outrider_state::State;
 use outrider_state::facts::Consistency;
 use outrider_state::points::Point;
@@ -122,10 +121,9 @@ fn newer_point_warning(state: &State, key: &VmKey, operation: &Operation) -> Opt
     };
     let newer = state.latest(key).filter(is_better)?;
     Some(format!(
-        "the standby lacks the newer recovery point of {}: to start with that data, fail over with \
-         `--vm {} --point {}`, which needs the storage nodes",
+        "the standby lacks the newer recovery point of {}: to start with that data, fail this VM \
+         over alone with `--point {}`, which needs the storage nodes",
         moment(newer.taken_ms),
-        quote(&standby.name),
         newer.id
     ))
 }
@@ -143,6 +141,19 @@ pub(super) fn lacking_disks(state: &State, key: &VmKey, operation: &Operation) -
     own_point.map_or(0, |point| point.missing_disks().len()) + state.count_excluded_disks(key)
 }
 
+/// The host of the original, if an unplanned failover can ask neither it nor its cluster.
+pub fn unconfirmed_host<'s>(
+    state: &'s State,
+    live: &LeaderFacts,
+    key: &VmKey,
+    kind: Kind,
+) -> Option<&'s String> {
+    let host = host_of(state, key).filter(|_| kind == Kind::UnplannedFailover)?;
+
+    (!live.attached.contains_key(host) && witnesses::of(state, live, key).is_empty())
+        .then_some(host)
+}
+
 /// What only a dry run says, because it is of no use once the operation is over.
 pub(super) fn precautions(
     state: &State,
@@ -153,10 +164,7 @@ pub(super) fn precautions(
     let standby = &state.standbys.vms[key];
     let mut warnings = Vec::new();
 
-    if kind == Kind::UnplannedFailover
-        && let Some(host) = host_of(state, key).filter(|host| !live.attached.contains_key(*host))
-        && witnesses::of(state, live, key).is_empty()
-    {
+    if let Some(host) = unconfirmed_host(state, live, key, kind) {
         warnings.push(format!(
             "the agent on host {host} is not connected, and no other node of a cluster can be \
              asked, so the original may still be running"

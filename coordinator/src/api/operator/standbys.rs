@@ -22,6 +22,7 @@ use tonic::Status;
 use super::OperatorService;
 use super::names;
 use super::refusals::named;
+use super::standby_facts::{PlannedSwitch, decide_switches};
 use super::standby_points::chosen_point;
 use crate::api::refused;
 
@@ -41,8 +42,8 @@ impl Omission {
     fn refusal(self, name: String) -> Status {
         let why = match self {
             Self::Dormant => {
-                "is skipped, because its original was deleted or was off: name it with --vm to \
-                 fail it over"
+                "is skipped, because its original was deleted or was off: to fail it over, \
+                 name the VM instead of its group"
             }
             Self::NoStandby => "does not exist yet",
         };
@@ -124,6 +125,8 @@ impl OperatorService {
 
     pub async fn operate_standbys(&self, request: api::StandbyRequest) -> Answer {
         let Selection { operations, mut refusals, dormant } = self.select(&request).await?;
+        self.decide_operations(&request, &operations)?;
+
         if needs_all(&request) && !operations.is_empty() && !refusals.is_empty() {
             let reasons = Vec::from_iter(refusals.iter().map(|(_, it)| it.message())).join("; ");
             return Err(Status::failed_precondition(format!(
@@ -152,26 +155,28 @@ impl OperatorService {
         request: api::StandbyRequest,
     ) -> Result<api::StandbyPlans, Status> {
         let needs_all = needs_all(&request);
-        let request = api::StandbyRequest { partial: true, ..request };
+        let of_each = api::StandbyRequest { partial: true, ..request.clone() };
         let deadline = tokio::time::Instant::now() + PLAN_TIMEOUT;
-        let Selection { mut operations, refusals, dormant } = self.select(&request).await?;
+        let Selection { mut operations, refusals, dormant } = self.select(&of_each).await?;
         operations.sort_by_key(|(_, it)| it.order);
-        let plans = futures::stream::iter(operations).map(|(vm, operation)| async move {
-            let name = self.read(|state| Some(state.standbys.vms.get(&vm)?.name.clone()));
+        let switches = self.decide_operations(&request, &operations)?;
+
+        let planned = futures::stream::iter(operations.into_iter().zip(switches));
+        let plans = planned.map(|((vm, operation), switch)| async move {
             let items = self.leader.plan_switch(&vm, &operation, deadline).await;
             let downtime_ms =
                 self.read(|state| downtime::estimate_ms(state, &vm, &operation, &items));
-            (name.unwrap_or_default(), items, downtime_ms)
+            (switch, items, downtime_ms)
         });
         let outlines: Vec<_> = plans.buffered(PLANS_AT_ONCE).collect().await;
 
         // VMs that move together wait for the slowest one.
         let longest_ms = outlines.iter().filter_map(|(_, _, downtime_ms)| *downtime_ms).max();
         let mut plans = Vec::new();
-        for (name, mut items, own_ms) in outlines {
+        for (switch, mut items, own_ms) in outlines {
             let downtime_ms = if needs_all { own_ms.and(longest_ms) } else { own_ms };
             items.extend(downtime_ms.map(downtime::plan_item));
-            plans.push(api::StandbyPlan::new(name, items));
+            plans.push(switch.into_plan(items));
         }
 
         let left_out = |(name, why): (String, Status)| {
@@ -185,6 +190,28 @@ impl OperatorService {
         let is_blocked = needs_all && plans.iter().any(|it| !it.is_possible);
         plans.extend(dormant.into_iter().map(left_out));
         Ok(api::StandbyPlans { plans, is_blocked })
+    }
+
+    /// States the facts of these operations, and returns them in the same order.
+    fn decide_operations(
+        &self,
+        request: &api::StandbyRequest,
+        operations: &[(VmKey, Operation)],
+    ) -> Result<Vec<PlannedSwitch>, Status> {
+        let live = self.leader.live();
+        let switches: Option<Vec<_>> = self.read(|state| {
+            let switch = |(vm, operation): &(VmKey, Operation)| {
+                let exists = state.standbys.vms.contains_key(vm);
+                exists.then(|| PlannedSwitch::new(state, &live, vm, operation))
+            };
+            operations.iter().map(switch).collect()
+        });
+        let switches = switches.ok_or_else(|| {
+            Status::failed_precondition("a standby has just been removed: try again")
+        })?;
+
+        decide_switches(request, &switches)?;
+        Ok(switches)
     }
 
     /// An unplanned failover also needs the word of the originals' clusters.
@@ -241,7 +268,7 @@ pub(super) fn checked(
     policy.volumes.values().try_for_each(|folder| names::host_folder(folder.clone()).map(drop))?;
     if policy.switches.values().any(|switch| switch.eq_ignore_ascii_case(&policy.test_network)) {
         return Err(Status::invalid_argument(
-            "the test network is also the target of a --switch: choose an isolated one",
+            "the test network is also a switch of failovers: choose an isolated one",
         ));
     }
     if policy.max_lag_ms == 0 {
@@ -322,8 +349,8 @@ fn operations(
     }
     if wanted.is_empty() && refusals.is_empty() && dormant.is_empty() {
         let next = if kind == Kind::UnplannedFailover && request.before_unix_ms > 0 {
-            "to bring a VM that is already failed over to an earlier recovery point, name it \
-             with --vm"
+            "to bring a VM that is already failed over to an earlier recovery point, name the VM \
+             instead of its group"
         } else if kind == Kind::UnplannedFailover && is_switching(state, &request.group) {
             "another switch is in progress; if a site was lost during it, repeat this command \
              until the agents there count as disconnected"

@@ -324,6 +324,12 @@ async fn show_plans(
         println!("{}: the {operation} is {verdict}", plan.name);
         for item in &plan.items {
             println!("  {:<9} {}", item.kind, item.text);
+            if item.kind == "point" && plan.point_taken_unix_ms > 0 {
+                println!("  {:<9} {}", "taken", output::time(plan.point_taken_unix_ms));
+            }
+        }
+        if plan.starts_vm {
+            println!("  {:<9} the VM is started on host {}", "power", plan.host);
         }
     }
     if answer.is_blocked && !json && answer.plans.iter().any(|it| it.is_possible) {
