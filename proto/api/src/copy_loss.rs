@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use outrider_proto::risk::{Risk, UnacceptedRisk};
 use outrider_proto::shell::quote;
+use outrider_settings::retention::RetentionRule;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -29,10 +30,20 @@ pub struct LostProtection {
     pub vm_count: u64,
     /// The first 200.
     pub vm_names: Vec<String>,
+    /// Only for the kind `retention`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention: Option<ShorterRetention>,
 }
 
-/// A protection that ends. `backup_frequency`, `lock_period` and `consistency` are weaker in the
-/// VM's new group.
+/// The retention policies of the group that VMs leave, and of the group that they join.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ShorterRetention {
+    pub from: RetentionRule,
+    pub to: RetentionRule,
+}
+
+/// A protection that ends. `backup_frequency`, `lock_period`, `consistency` and `retention` are
+/// weaker in the VM's new group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ProtectionKind {
@@ -46,6 +57,7 @@ pub enum ProtectionKind {
     BackupFrequency,
     LockPeriod,
     Consistency,
+    Retention,
 }
 
 /// A VM, and a target to which it is no longer copied.
@@ -93,6 +105,7 @@ impl ProtectionKind {
             Self::BackupFrequency => ("lengthens the time between backups of", "--every TIME"),
             Self::LockPeriod => ("shortens the locks of new recovery points of", "--lock-for TIME"),
             Self::Consistency => ("lowers the minimum consistency of", "--minimum LEVEL"),
+            Self::Retention => ("shortens the retention of", ""),
         }
     }
 }
@@ -148,6 +161,8 @@ pub fn protection_warning(loss: &LostProtection) -> String {
         "`outrider group edit GROUP --vm VM` adds a VM to another group".to_owned()
     } else if loss.kind == ProtectionKind::Standby {
         format!("continue them with `outrider standby enable {group}`")
+    } else if loss.kind == ProtectionKind::Retention {
+        format!("`outrider group retention set {group}` changes that")
     } else if option.is_empty() {
         format!("`outrider group edit {group}` sets it again")
     } else if loss.kind == ProtectionKind::ScheduledBackups {
@@ -155,5 +170,6 @@ pub fn protection_warning(loss: &LostProtection) -> String {
     } else {
         format!("`outrider group edit {group} {option}` changes that")
     };
-    format!("this {effect} {names}; {remedy}")
+    let rules = loss.retention.map(|rules| format!(" from {} to {}", rules.from, rules.to));
+    format!("this {effect} {names}{}; {remedy}", rules.unwrap_or_default())
 }

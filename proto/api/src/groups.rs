@@ -20,20 +20,21 @@ calls! {
     /// protection groups
     list: GET "/groups" () -> GroupList, Viewer, cached;
     /// create a group
-    create: POST "/groups" (GroupSettings) -> SavedGroup, Admin,
+    create: POST "/groups" (GroupSettings) -> SavedGroup, Admin, edits,
         example(concat!(
             r#"{"name": "nightly", "name_patterns": ["*"], "schedule": {"rules": ["daily at "#,
             r#"22:00"], "zone": "Europe/Berlin"}, "keep": {"daily": 14}}"#,
         ));
     /// the members, runs and expiring recovery points that these settings would lead to
-    preview: POST "/groups/preview" (GroupSettings) -> GroupPreview, Admin, unaudited, idempotent;
+    preview: POST "/groups/preview" (GroupSettings) -> GroupPreview, Admin, unaudited, idempotent,
+        previews;
     /// one group with its members and next runs
-    show: GET "/groups/{group}" () -> GroupDetails, Viewer, cached;
+    show: GET "/groups/{group}" () -> GroupDetails, Viewer, cached, previews;
     /// change a group; omitted fields keep their values
-    edit: PATCH "/groups/{group}" (GroupSettings) -> SavedGroup, Admin,
+    edit: PATCH "/groups/{group}" (GroupSettings) -> SavedGroup, Admin, edits,
         example(r#"{"only_for": "db1", "policy": {"minimum": "application"}}"#);
     /// delete a group, and keep or delete its recovery points
-    delete: DELETE "/groups/{group}" (DeleteGroupRequest) -> DeletedGroup, Admin,
+    delete: DELETE "/groups/{group}" (DeleteGroupRequest) -> DeletedGroup, Admin, previews, edits,
         waits(MAX_DELETION_TIME), example(r#"{"points": "keep"}"#);
     /// pause or resume the schedule
     pause: POST "/groups/{group}/pause" (PauseRequest) -> SavedGroup, Operator;
@@ -169,6 +170,33 @@ pub struct GroupPreview {
     /// The group as it would be.
     pub group: GroupWithRetention,
     pub effect: GroupChangeEffect,
+    /// The groups that keep VMs which its patterns match.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub overlaps: Vec<GroupOverlap>,
+    /// What saving these settings needs.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub needs: Vec<Consent>,
+}
+
+/// VMs that stay in another group, because it lists them by name or its patterns come first.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct GroupOverlap {
+    pub group_id: String,
+    pub group: String,
+    pub vm_count: usize,
+    /// The first 200.
+    pub vm_names: Vec<String>,
+}
+
+/// A key that the request must have, or a second operator who asks for the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Consent {
+    ReduceProtection,
+    LongLock,
+    SecondOperator,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -245,4 +273,7 @@ pub struct DeletedGroup {
     /// The group as it was.
     pub group: GroupWithRetention,
     pub effect: GroupChangeEffect,
+    /// In a dry run: what the deletion needs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub needs: Vec<Consent>,
 }

@@ -16,16 +16,17 @@ calls! {
     list: GET "/retention" () -> GroupRetentionList, Viewer, unscoped;
     /// which recovery points are kept, which expire, and why; changes nothing
     preview: POST "/retention/preview" (RetentionPreviewRequest) -> RetentionPreview, Viewer,
-        unaudited, unscoped, idempotent,
+        unaudited, unscoped, idempotent, previews,
         example(r#"{"group": "nightly", "keep": {"daily": 7}}"#);
     /// change a group's retention policy; `{}` keeps everything
-    change: PATCH "/groups/{group}/retention" (RetentionChanges) -> RetentionChange, Admin, idempotent, example(r#"{"daily": 14, "weekly": 8, "monthly": 12}"#);
+    change: PATCH "/groups/{group}/retention" (RetentionChanges) -> RetentionChange, Admin,
+        idempotent, edits, example(r#"{"daily": 14, "weekly": 8, "monthly": 12}"#);
     /// apply it to the recovery points that VMs brought along from other groups
     accept: POST "/groups/{group}/retention/accept" (AcceptRetentionRequest) -> RetentionChange,
-        Admin, idempotent;
+        Admin, idempotent, edits;
     /// end the alarm about a VM's unusual change, and the hold on the recovery point before it
     clear_change: POST "/vms/{vm}/unusual-change/clear" (ClearChangeRequest) -> RetainedPoints,
-        Admin, idempotent, example(r#"{"expected": true}"#);
+        Admin, idempotent, previews, confirms, example(r#"{"expected": true}"#);
 }
 
 /// A recovery point with what decides about its expiry.
@@ -167,6 +168,33 @@ pub struct LockRequest {
     pub long_lock: bool,
 }
 
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PointActionRequest {
+    pub action: PointAction,
+    pub point_ids: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum PointAction {
+    Delete,
+    Hold,
+    Lock,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct PointActionPreview {
+    /// As they are now.
+    pub points: Vec<RetainedPoint>,
+    /// The names of the VMs that a deletion leaves without a good point. It then needs `last`.
+    pub last_of: Vec<String>,
+    /// A deletion also takes the part of a database's log that only these points need.
+    pub deletes_log: bool,
+    /// A second operator must ask for the same.
+    pub needs_approval: bool,
+}
+
 /// Names a recovery point, a VM or a group; none: all recovery points.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -216,6 +244,9 @@ pub struct RetentionPreview {
     /// More follows: ask again with this as `from_vm`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub next_vm: String,
+    /// What giving `group` this `keep` needs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub needs: Vec<crate::Consent>,
 }
 
 impl RetentionPreview {

@@ -34,25 +34,26 @@ calls! {
     /// remove Outrider's change tracking from a VM until its next backup
     release: POST "/vms/{vm}/release" (Empty) -> VmAnswer, Admin;
     /// dismiss the cleanup alarm of a VM that was deleted during a backup
-    settle: POST "/vms/{vm}/settle" (Empty) -> VmAnswer, Admin, idempotent;
+    settle: POST "/vms/{vm}/settle" (Empty) -> VmAnswer, Admin, idempotent, confirms;
     /// let a VM continue the history of one that is gone
-    inherit: POST "/vms/{vm}/inherit" (InheritRequest) -> InheritedHistory, Admin;
+    inherit: POST "/vms/{vm}/inherit" (InheritRequest) -> InheritedHistory, Admin, confirms;
     /// what a VM would get if it continued the history of another one; changes nothing
     preview_inheritance: POST "/vms/{vm}/inherit/preview" (InheritRequest) -> InheritancePreview,
-        Admin, unaudited, idempotent, coded_objections;
+        Admin, unaudited, idempotent, coded_objections, previews;
     /// leave a disk out of a VM's backups
     exclude_disk: POST "/vms/{vm}/exclude-disk" (DiskChoice) -> VmAnswer, Admin, idempotent,
-        example(r#"{"disk": "2"}"#);
+        previews, edits, example(r#"{"disk": "2"}"#);
     /// back up an excluded disk again
-    include_disk: POST "/vms/{vm}/include-disk" (DiskChoice) -> VmAnswer, Admin, idempotent;
+    include_disk: POST "/vms/{vm}/include-disk" (DiskChoice) -> VmAnswer, Admin, idempotent,
+        previews, edits;
     /// confirm that the guardian certificates of a VM's virtual TPM are stored elsewhere
     confirm_guardians: POST "/vms/{vm}/guardians/confirmation" (Empty) -> VmAnswer, Admin,
-        idempotent;
+        idempotent, confirms;
     /// withdraw that confirmation
     withdraw_guardians: DELETE "/vms/{vm}/guardians/confirmation" () -> VmAnswer, Admin,
         idempotent;
     /// take a VM that is gone off the list; its recovery points are kept
-    forget: DELETE "/vms/{vm}" () -> ForgottenVm, Admin;
+    forget: DELETE "/vms/{vm}" () -> ForgottenVm, Admin, edits;
 }
 
 /// A workload: a virtual machine, a machine, a stream or a database.
@@ -122,6 +123,9 @@ pub struct Vm {
     /// Who paused the VM itself; empty otherwise, also in a paused group.
     pub paused_by: String,
     pub paused_unix_ms: u64,
+    /// Who paused its group; absent if nobody did.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub group_paused_by: String,
     /// Null if there is none, or an operator has cleared it.
     pub unusual_change: Option<UnusualChange>,
     /// The point that is still being checked for unusual change; empty otherwise.
@@ -176,6 +180,9 @@ pub struct VmQuery {
     /// A whole name, an id or a GUID. The call fails if no VM has it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
+    /// Ids with commas between them. Those that no VM has are ignored.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub ids: String,
     /// A part of the name; case is ignored.
     pub search: String,
     /// As in `Vm`.
@@ -276,6 +283,9 @@ pub struct InheritRequest {
 pub struct DiskChoice {
     /// The disk's id, slot, or number from 1.
     pub disk: String,
+    /// Check the request, and change nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 /// What a VM has once it continues the history of another one.
@@ -327,7 +337,7 @@ pub struct MigrationList {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct ClusterMap {
     pub hosts: Vec<MappedHost>,
-    /// Those that have begun and not ended, at most 500.
+    /// Those that run, and then those that wait; at most 500.
     pub jobs: Vec<Job>,
     /// Including those that `jobs` leaves out.
     pub total_jobs: usize,

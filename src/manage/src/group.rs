@@ -138,12 +138,13 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             options.settings.name = Some(name.clone());
             let settings = options.into_settings(None)?;
             let rule = keep.rule(RetentionRule::default())?;
+            let settings = GroupSettings { keep: rule.map(Into::into), ..settings };
             let operator = connection.open()?;
             if !json {
                 warn_of_similar_name(&operator, &name, "").await?;
             }
             if dry_run {
-                preview(&operator, settings, rule, json).await?;
+                preview(&operator, settings, json).await?;
                 return Ok(ExitCode::SUCCESS);
             }
 
@@ -151,18 +152,6 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             losses::warn(saved.copy_loss.as_ref().filter(|_| !json));
             let group = &saved.group.group;
             let name = &group.name;
-            if let Some(rule) = rule {
-                set_rule(&operator, &group.group_id, rule).await.map_err(|error| {
-                    error
-                        .during(format!(
-                            "the group {name:?} is created, but keeps all its recovery points"
-                        ))
-                        .hint(format!(
-                            "Set its retention policy with `outrider group retention set {}`.",
-                            quote(name)
-                        ))
-                })?;
-            }
 
             shown::saved(&saved, json);
             if !json {
@@ -230,8 +219,9 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             };
             let settings = options.into_settings(Some(&known))?;
             let trial = GroupSettings { group: known.group_id.clone(), ..settings.clone() };
+            let keep = rule.map(RetentionChanges::from);
             if dry_run {
-                let planned = preview(&operator, trial, rule, json).await?;
+                let planned = preview(&operator, GroupSettings { keep, ..trial }, json).await?;
                 lists::accept_dropped(&known, &planned, consent)?;
                 if !json && let Some(rule) = rule {
                     retention::count_expiring(&operator, known.group_id, rule).await?;
@@ -243,10 +233,14 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 operator.call(api::group_calls::preview(), &trial).await?;
             let mut saved = api::SavedGroup { group, copy_loss, effect, ..Default::default() };
             // A change of retention alone leaves one audit entry.
-            if rule.is_none() || !saved.effect.unchanged {
+            if let Some(keep) = keep.filter(|_| saved.effect.unchanged) {
+                let call = api::retention_calls::change().of(&known.group_id);
+                saved.effect.retention = operator.call(call, &keep).await?.effect;
+                saved.effect.unchanged = false;
+            } else {
                 lists::accept_dropped(&known, &saved.group.group, consent)?;
                 let call = api::group_calls::edit().of(&known.group_id);
-                saved = operator.call(call, &settings).await?;
+                saved = operator.call(call, &GroupSettings { keep, ..settings }).await?;
                 losses::warn(saved.copy_loss.as_ref().filter(|_| !json));
             }
             if !json && saved.group.group.policy != known.policy {
@@ -254,12 +248,6 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
                 for api::Vm { name, .. } in operator.vms("").await?.iter().filter(own) {
                     eprintln!("note: {name:?} keeps its own policy, which --like-group removes");
                 }
-            }
-            if let Some(rule) = rule {
-                saved.effect.retention = set_rule(&operator, &known.group_id, rule)
-                    .await
-                    .map_err(|error| error.during("all but the retention policy is changed"))?;
-                saved.effect.unchanged = false;
             }
 
             shown::saved(&saved, json);
@@ -278,7 +266,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Show { group, days, connection } => {
             let group = not_empty(&group)?.to_owned();
             let settings = GroupSettings { group, days: Some(days), ..Default::default() };
-            preview(&connection.open()?, settings, None, json).await?;
+            preview(&connection.open()?, settings, json).await?;
         }
         Command::Retention(command) => return retention::run(command, json).await,
         Command::Pause { group, connection } => pause(&connection, &group, true, json).await?,
@@ -383,12 +371,10 @@ async fn explain_empty_group(operator: &Operator, group: &api::Group) {
     }
 }
 
-/// Shows and returns a group as it would be with these settings. `rule`: its retention policy, if
-/// that is to change.
+/// Shows and returns a group as it would be with these settings.
 async fn preview(
     operator: &Operator,
     settings: GroupSettings,
-    rule: Option<RetentionRule>,
     json: bool,
 ) -> Result<api::Group, CommandError> {
     let preview = operator.call(api::group_calls::preview(), &settings).await?;
@@ -398,20 +384,10 @@ async fn preview(
     } else {
         shown::preview(&preview, &operator.vms("").await?);
         losses::warn(preview.copy_loss.as_ref());
-        println!("\nkeeps {}", rule.unwrap_or(preview.group.keep));
+        shown::needs(&preview.needs);
+        println!("\nkeeps {}", preview.group.keep);
     }
     Ok(preview.group.group)
-}
-
-/// It is a call of its own, so that a refusal can say which part of the command is done.
-async fn set_rule(
-    operator: &Operator,
-    group_id: &str,
-    rule: RetentionRule,
-) -> Result<api::RetentionEffect, CommandError> {
-    let call = api::retention_calls::change().of(group_id);
-
-    Ok(operator.call(call, &RetentionChanges::from(rule)).await?.effect)
 }
 
 async fn pause(

@@ -279,6 +279,12 @@ async fn pause(name: &str, paused: bool, connection: &Connection, json: bool) ->
             vm.name,
             quote(name)
         );
+    } else if !vm.group_paused_by.is_empty() {
+        eprintln!(
+            "VM {:?} is resumed, but has no scheduled backups until `outrider group resume {}`",
+            vm.name,
+            quote(&vm.group_name)
+        );
     } else {
         eprintln!("VM {:?} is resumed: it takes part in the next run of its group", vm.name);
     }
@@ -410,7 +416,7 @@ fn row(v: &api::Vm, past: fn(u64) -> String) -> [String; 15] {
         output::bytes(v.size_bytes),
         output::or_dash(&v.group_name),
         v.points.to_string(),
-        past(v.last_point_unix_ms),
+        if v.last_point_unix_ms == 0 { "-".to_owned() } else { past(v.last_point_unix_ms) },
         past(recovery.copy_unix_ms),
         output::time(recovery.immutable_until_unix_ms),
         proof(v),

@@ -95,6 +95,10 @@ impl Binding {
         let answer = answer?;
         debug_assert!(decision.is_some(), "a preview must state its facts");
         let Some(Decision::Agreed(facts)) = decision else { return Ok(answer) };
+        // Nothing can confirm it, so it must not displace the previews of open forms.
+        if facts.size() == 0 {
+            return Ok(answer);
+        }
 
         Ok(with_identity(answer, &self.console.previews.add(&self.caller, facts)))
     }

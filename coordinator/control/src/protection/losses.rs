@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use outrider_api::{LostProtection, ProtectionKind};
+use outrider_api::{LostProtection, ProtectionKind, ShorterRetention};
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::workload::WorkloadAction;
+use outrider_settings::retention::RetentionRule;
 use outrider_state::State;
 use outrider_state::facts::Consistency;
 use outrider_state::groups::roster::MembershipIndex;
@@ -23,6 +24,7 @@ struct Membership<'s> {
     id: GroupId,
     group: &'s Group,
     policy: &'s BackupPolicy,
+    keep: RetentionRule,
     has_standby: bool,
 }
 
@@ -39,7 +41,7 @@ pub fn of_workloads(
 ) -> Vec<LostProtection> {
     let old_index = MembershipIndex::of(before);
     let new_index = MembershipIndex::of(after);
-    let mut names_by_loss: BTreeMap<_, Vec<&String>> = BTreeMap::new();
+    let mut names_by_loss: BTreeMap<_, (_, Vec<&String>)> = BTreeMap::new();
 
     for (key, old_vm) in before.listed().filter(|(key, _)| counts(key)) {
         // Its history may pass to another instance.
@@ -52,11 +54,19 @@ pub fn of_workloads(
 
         let to_group = new.as_ref().map_or("", |new| &new.group.name);
         for kind in old.losses(new.as_ref()) {
-            names_by_loss.entry((kind, &old.group.name, to_group)).or_default().push(&new_vm.name);
+            let (retention, names) =
+                names_by_loss.entry((kind, &old.group.name, to_group)).or_default();
+            names.push(&new_vm.name);
+
+            if kind == ProtectionKind::Retention {
+                *retention =
+                    new.as_ref().map(|new| ShorterRetention { from: old.keep, to: new.keep });
+            }
         }
     }
 
-    let losses = names_by_loss.into_iter().map(|((kind, from_group, to_group), mut names)| {
+    let losses = names_by_loss.into_iter().map(|(loss, (retention, mut names))| {
+        let (kind, from_group, to_group) = loss;
         names.sort();
         LostProtection {
             kind,
@@ -64,6 +74,7 @@ pub fn of_workloads(
             to_group: to_group.to_owned(),
             vm_count: names.len() as u64,
             vm_names: names.into_iter().take(MAX_NAMED_VMS).cloned().collect(),
+            retention,
         }
     });
     losses.collect()
@@ -82,6 +93,7 @@ impl<'s> Membership<'s> {
             id,
             group,
             policy: group.own_policies.get(key).unwrap_or(&group.policy),
+            keep: state.retention.rules.get(&id).copied().unwrap_or_default(),
             has_standby: state.standbys.policies.contains_key(&id)
                 && state.kind_of(key).supports(WorkloadAction::Standby),
         })
@@ -136,6 +148,9 @@ impl<'s> Membership<'s> {
         }
         if strength(new.policy.minimum) < strength(self.policy.minimum) {
             losses.push(ProtectionKind::Consistency);
+        }
+        if new.keep.keeps_less_than(self.keep) {
+            losses.push(ProtectionKind::Retention);
         }
         losses
     }
@@ -218,6 +233,31 @@ mod tests {
         let loss = between(&world.state, &after).remove(0);
         assert_eq!((loss.from_group.as_str(), loss.to_group.as_str()), ("old", "new"));
         assert_eq!(loss.vm_count, 1);
+    }
+
+    #[test]
+    fn shorter_retention_is_a_loss_only_for_a_vm_that_moves() {
+        let (mut world, _, id) = protected_vm();
+        world.state.standbys.policies.clear();
+        let long = RetentionRule { daily: 14, yearly: 7, ..RetentionRule::default() };
+        let short = RetentionRule { daily: 14, ..RetentionRule::default() };
+        world.state.retention.rules.insert(id, long);
+
+        let mut after = world.state.clone();
+        after.retention.rules.insert(id, short);
+        assert_eq!(lost_kinds(&world.state, &after), []);
+
+        let new_id = GroupId::random();
+        let group = after.groups.remove(&id).expect("created");
+        after.groups.insert(new_id, group);
+        assert_eq!(lost_kinds(&world.state, &after), [], "without a rule, it keeps everything");
+
+        after.retention.rules.insert(new_id, short);
+        assert_eq!(lost_kinds(&world.state, &after), [ProtectionKind::Retention]);
+        assert_eq!(lost_kinds(&after, &world.state), []);
+
+        let loss = between(&world.state, &after).remove(0);
+        assert_eq!(loss.retention, Some(ShorterRetention { from: long, to: short }));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Creates, changes, pauses and deletes protection groups, and previews that.
 
 pub(super) mod changes;
+pub(super) mod facts;
 mod schedules;
 mod transition;
 pub(super) mod view;
@@ -12,7 +13,6 @@ use outrider_proto::rpc::ErrorDetail;
 use outrider_proto::status::{detail, detailed, status};
 use outrider_settings::group::GroupSettings;
 use outrider_settings::ranges::check_lock;
-use outrider_settings::retention::RetentionChanges;
 use outrider_state::access::keys::GroupKeys;
 use outrider_state::groups::change::GroupChange;
 use outrider_state::retention::assignment::RetentionPolicy;
@@ -23,6 +23,7 @@ use transition::GroupTransition;
 use super::retention::{effects, rule_of};
 use super::targets::losses;
 use super::{OperatorService, group_named, no_keys};
+use crate::api::facts::decide;
 
 /// The state is locked while it applies a change, so the points of a large group take several.
 const POINTS_PER_CHANGE: usize = 2_000;
@@ -46,6 +47,13 @@ impl OperatorService {
         let policy = RetentionPolicy { group: Some(id), rule, zone: stored.zone_name().to_owned() };
         let now_ms = self.now();
 
+        decide(|facts| {
+            facts::state_settings(facts, state, id);
+            for vm in stored.own_policies.keys() {
+                facts::state_own_policy(facts, state, id, vm);
+            }
+        })?;
+
         Ok(api::GroupDetails {
             group: view::group(state, id, stored, &members),
             members: view::members(state, &members),
@@ -63,19 +71,15 @@ impl OperatorService {
             settings.name = Some(GroupId::random().to_string());
         }
         let days = settings.days.unwrap_or(DEFAULT_DAYS);
-        let keep = settings.keep;
-        let transition = self.try_settings(id, settings)?;
-        let GroupTransition { before, after, id, now_ms, .. } = &transition;
+        let transition = self.try_settings(id, settings.clone())?;
+        let needs = self.needed_consents(&transition, &settings);
+        decide(|facts| facts::state_change(facts, &transition, &settings, &needs))?;
 
+        let GroupTransition { before, after, id, now_ms, .. } = &transition;
         let stored = changes::stored(after, *id)?;
         let members = after.members(*id);
-        let mut group = view::group(after, *id, stored, &members);
-        group.keep = keep.map_or(group.keep, |keep| keep.applied_to(group.keep));
-        let zone = group.group.zone.clone();
-        let policy = RetentionPolicy { group: Some(*id), rule: group.keep, zone: zone.clone() };
-
-        let mut effect = transition.effect();
-        effect.unchanged &= group.keep == rule_of(before, *id);
+        let group = view::group(after, *id, stored, &members);
+        let effect = transition.effect();
 
         let mut runs = view::runs(stored, *now_ms, days, MAX_PREVIEWED_RUNS + 1);
         let has_more_runs = runs.len() > MAX_PREVIEWED_RUNS;
@@ -88,10 +92,12 @@ impl OperatorService {
             copy_loss: Some(losses::between(before, after)),
             runs,
             has_more_runs,
-            zone,
-            retention: effects::under_policy(before, &members, &policy, *now_ms),
+            zone: group.group.zone.clone(),
+            retention: transition.expiry(),
             group,
             effect,
+            overlaps: transition.overlaps(),
+            needs,
         })
     }
 
@@ -116,7 +122,7 @@ impl OperatorService {
         let state = self.read(State::clone);
         let change = changes::pause(&state, id, request.paused, &self.caller.name, self.now())?;
 
-        Box::pin(self.save(GroupTransition::new(state, change, self.now())?, None)).await
+        Box::pin(self.save(GroupTransition::new(state, change, self.now())?)).await
     }
 
     /// Deletes all recovery points of its VMs if that is asked for, or nothing if one has to stay.
@@ -136,13 +142,24 @@ impl OperatorService {
         let batches = batches(histories);
         let point_count = batches.iter().map(Vec::len).sum();
 
+        let change = Change::Group(Box::new(GroupChange::Delete { id }));
+        let transition = GroupTransition::new(state.clone(), change, self.now())?;
+        decide(|facts| facts::state_deletion(facts, &transition, request.points, point_count))?;
+
+        let mut needs = Vec::new();
         match request.points {
-            _ if request.dry_run || point_count == 0 => {}
+            _ if point_count == 0 => {}
             api::PointDisposal::Keep => {}
+            api::PointDisposal::Unspecified if request.dry_run => {}
             api::PointDisposal::Delete => {
                 self.leader.wait_for_locks().await;
                 let why = format!("deleted with protection group {name:?}");
-                self.delete_listed_points(&batches, &why, true).await?;
+                if request.dry_run {
+                    self.check_point_deletion(&batches, &why, true).await?;
+                    needs.extend(self.second_operator());
+                } else {
+                    self.delete_listed_points(&batches, &why, true).await?;
+                }
             }
             api::PointDisposal::Unspecified => {
                 return Err(Status::failed_precondition(format!(
@@ -152,17 +169,18 @@ impl OperatorService {
             }
         }
 
-        let change = Change::Group(Box::new(GroupChange::Delete { id }));
-        let transition = GroupTransition::new(self.read(State::clone), change, self.now())?;
-        let api::SavedGroup { group, copy_loss, effect, .. } = match request.dry_run {
-            true => transition.answer()?,
-            false => Box::pin(self.save(transition, None)).await?,
+        let api::SavedGroup { group, copy_loss, effect, .. } = if request.dry_run {
+            transition.answer()?
+        } else {
+            // The answer does not count the points that were just deleted.
+            let state = self.read(State::clone);
+            Box::pin(self.save(GroupTransition::new(state, transition.change, self.now())?)).await?
         };
 
         let deletes_points = request.points == api::PointDisposal::Delete;
         let points_deleted = if deletes_points { point_count } else { 0 };
         let points_kept = point_count - points_deleted;
-        Ok(api::DeletedGroup { points_deleted, points_kept, copy_loss, group, effect })
+        Ok(api::DeletedGroup { points_deleted, points_kept, copy_loss, group, effect, needs })
     }
 
     /// The command that gives a group these settings, apart from its retention policy. Without an
@@ -220,8 +238,27 @@ impl OperatorService {
         }
 
         let state = self.read(State::clone);
+        let keep = settings.keep;
         let change = self.plan_settings(&state, id, settings)?;
-        GroupTransition::new(state, change, self.now())
+        Ok(GroupTransition::new(state, change, self.now())?.keeping(keep))
+    }
+
+    fn needed_consents(
+        &self,
+        transition: &GroupTransition,
+        settings: &GroupSettings,
+    ) -> Vec<api::Consent> {
+        let GroupTransition { before, after, id, new_rule, .. } = transition;
+        let mut needs = Vec::new();
+
+        if losses::check_moves(before, after, &settings.remove_vms).is_err() {
+            needs.push(api::Consent::ReduceProtection);
+        }
+        if check_lock_period(transition, false).is_err() {
+            needs.push(api::Consent::LongLock);
+        }
+        needs.extend(new_rule.and_then(|rule| self.consent_to_rule(before, *id, rule)));
+        needs
     }
 
     async fn save_settings(
@@ -233,39 +270,32 @@ impl OperatorService {
             return Err(status(&BAD_REQUEST, "`group` and `days` are for previews"));
         }
         let transition = self.try_settings(id, settings.clone())?;
-        let GroupTransition { before, after, id, .. } = &transition;
+        decide(|facts| {
+            let needs = self.needed_consents(&transition, &settings);
+            facts::state_change(facts, &transition, &settings, &needs);
+        })?;
 
-        let [old_lock_ms, lock_ms] =
-            [before, after].map(|state| state.groups.get(id).map_or(0, |group| group.lock_for_ms));
-        check_lock(lock_ms, settings.long_lock || lock_ms <= old_lock_ms)?;
+        check_lock_period(&transition, settings.long_lock)?;
         if !settings.reduce_protection {
-            losses::check_moves(before, after, &settings.remove_vms)?;
+            losses::check_moves(&transition.before, &transition.after, &settings.remove_vms)?;
         }
 
-        Box::pin(self.save(transition, settings.keep)).await
+        Box::pin(self.save(transition)).await
     }
 
     /// Makes the change, sets the retention policy, and waits for a state backup if either of them
     /// concerns retention.
-    async fn save(
-        &self,
-        transition: GroupTransition,
-        keep: Option<RetentionChanges>,
-    ) -> Result<api::SavedGroup, Status> {
-        let GroupTransition { before, after, id, change, .. } = &transition;
+    async fn save(&self, transition: GroupTransition) -> Result<api::SavedGroup, Status> {
+        let GroupTransition { before, after, id, change, new_rule, .. } = &transition;
         let mut saved = transition.answer()?;
         self.propose_group_change(change.clone()).await?;
 
-        let old_rule = saved.group.keep;
-        let new_rule = keep.map(|keep| keep.applied_to(old_rule)).filter(|rule| *rule != old_rule);
-        if let Some(rule) = new_rule {
+        if let Some(rule) = *new_rule {
             let name = &saved.group.group.name;
             saved.effect.retention = self.set_rule(*id, rule).await.map_err(|failure| {
                 let step = format!("the group {name:?} is saved, but not its retention policy");
                 during(&step, &failure)
             })?;
-            saved.effect.unchanged = false;
-            saved.group.keep = rule;
         }
         saved.expiring = saved.effect.retention.expiring.unwrap_or(0);
 
@@ -276,6 +306,14 @@ impl OperatorService {
         }
         Ok(saved)
     }
+}
+
+fn check_lock_period(transition: &GroupTransition, is_accepted: bool) -> Result<(), Status> {
+    let GroupTransition { before, after, id, .. } = transition;
+    let [old_lock_ms, lock_ms] =
+        [before, after].map(|state| state.groups.get(id).map_or(0, |group| group.lock_for_ms));
+
+    Ok(check_lock(lock_ms, is_accepted || lock_ms <= old_lock_ms)?)
 }
 
 /// Joins whole histories of VMs, up to [`POINTS_PER_CHANGE`] unless one history is longer.

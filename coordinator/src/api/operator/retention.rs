@@ -14,13 +14,17 @@ use outrider_api as api;
 use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_settings::retention::{RetentionChanges, RetentionRule};
 use outrider_state::retention::RetentionChange;
+use outrider_state::retention::assignment::RetentionPolicy;
 use outrider_state::{Change, State};
+use serde_json::json;
 use tonic::Status;
 pub(super) use verdicts::RetentionContext;
 
+use super::groups::facts::state_settings;
 use super::names::NameError;
 use super::refusals::named;
 use super::{OperatorService, names};
+use crate::api::facts::{Facts, decide};
 
 /// Longest duration of a lock, which cannot be undone.
 pub(super) const MAX_LOCK_MS: u64 = 10 * 366 * 24 * 3_600_000;
@@ -40,7 +44,10 @@ impl OperatorService {
         changes: RetentionChanges,
     ) -> Result<api::RetentionChange, Status> {
         let group = self.visible_group(group)?;
-        let rule = changes.applied_to(self.read(|state| rule_of(state, group)));
+        let state = self.read(State::clone);
+        let rule = changes.applied_to(rule_of(&state, group));
+        decide(|facts| self.state_rule_change(facts, &state, group, rule))?;
+
         let effect = self.set_rule(group, rule).await?;
 
         self.changed_durably(group, effect).await
@@ -51,6 +58,8 @@ impl OperatorService {
         group: &str,
         request: api::AcceptRetentionRequest,
     ) -> Result<api::RetentionChange, Status> {
+        self.as_previewed(|state| self.preview_acceptance(state, group, &request.vm))?;
+
         let (group, vms) = self.read_copy(|state| unaccepted_vms(state, group, &request.vm))?;
         let keys: Vec<String> = vms.iter().map(ToString::to_string).collect();
         let what = format!("accept the retention policy of group {group} for {}", keys.join(" "));
@@ -66,13 +75,50 @@ impl OperatorService {
         self.changed_durably(group, effect).await
     }
 
+    /// What [`Self::set_rule`] needs for this rule.
+    pub(super) fn consent_to_rule(
+        &self,
+        state: &State,
+        group: GroupId,
+        rule: RetentionRule,
+    ) -> Option<api::Consent> {
+        self.second_operator().filter(|_| rule.keeps_less_than(rule_of(state, group)))
+    }
+
+    /// What a deletion needs.
+    pub(super) fn second_operator(&self) -> Option<api::Consent> {
+        self.leader.settings().retention.needs_approval().then_some(api::Consent::SecondOperator)
+    }
+
+    fn state_rule_change(
+        &self,
+        facts: &mut Facts,
+        state: &State,
+        id: GroupId,
+        rule: RetentionRule,
+    ) {
+        let Some(group) = state.groups.get(&id) else { return };
+        let policy = RetentionPolicy { group: Some(id), rule, zone: group.zone_name().to_owned() };
+        let vms = state.with_logs(state.members(id));
+        let expiry = effects::under_policy(state, &vms, &policy, self.now());
+
+        let change = json!({
+            "group_id": id.to_string(),
+            "new_retention": rule.to_string(),
+            "expiring_points": expiry.expire - expiry.already_due,
+            "needs": self.consent_to_rule(state, id, rule),
+        });
+        facts.topic("retention change").add("change", &group.name, &change);
+        state_settings(facts, state, id);
+    }
+
     /// Gives a group this rule, without waiting for a state backup.
     pub(super) async fn set_rule(
         &self,
         group: GroupId,
         rule: RetentionRule,
     ) -> Result<api::RetentionEffect, Status> {
-        let what = format!("keep rule of group {group}: {rule:?}");
+        let what = rule_identity(group, rule);
         let weakens = rule.keeps_less_than(self.read(|state| rule_of(state, group)));
         let vms = self.read_copy(|state| state.with_logs(state.members(group)));
         let change = RetentionChange::SetRule { group, rule };
@@ -140,6 +186,11 @@ impl OperatorService {
 
         Ok(api::RetentionChange { group, effect })
     }
+}
+
+/// Identifies the request for a rule that needs a second operator.
+pub(super) fn rule_identity(group: GroupId, rule: RetentionRule) -> String {
+    format!("keep rule of group {group}: {rule:?}")
 }
 
 /// Without a rule, a group keeps everything.

@@ -170,6 +170,17 @@ fn moved(m: &api::GroupMove) -> String {
     }
 }
 
+/// Says what a change needs that its dry run did not.
+pub(super) fn needs(consents: &[api::Consent]) {
+    for consent in consents {
+        output::note(match consent {
+            api::Consent::ReduceProtection => "this change needs --reduce-protection",
+            api::Consent::LongLock => "this change needs --long-lock",
+            api::Consent::SecondOperator => "a second operator has to agree to this retention",
+        });
+    }
+}
+
 pub(super) fn preview_as_json(preview: &api::GroupPreview) {
     let result =
         GroupOutput::new(&preview.group.group, preview.copy_loss.as_ref(), &preview.effect);
@@ -199,6 +210,9 @@ pub(super) fn preview(preview: &api::GroupPreview, vms: &[api::Vm]) {
             println!("{count} {}\n", if count == 1 { "VM" } else { "VMs" });
             output::table(["vm", "host", "leaves group", "id"], members.collect()).print();
         }
+    }
+    for api::GroupOverlap { group, vm_count, .. } in &preview.overlaps {
+        println!("matching VMs that stay in group {group:?}, which comes first: {vm_count}");
     }
     for moved in effect.moves.iter().filter(|moved| moved.to != group.name) {
         println!("{}", self::moved(moved));

@@ -24,7 +24,8 @@ pub(super) async fn list(name: &str, connection: &Connection, json: bool) -> Com
 
 pub(super) async fn exclude(Args { vm, disk, connection }: Args, json: bool) -> CommandResult {
     let call = api::vm_calls::exclude_disk().of(&vm);
-    show(&connection.open()?.call(call, &api::DiskChoice { disk }).await?.vm, json);
+    let choice = api::DiskChoice { disk, dry_run: false };
+    show(&connection.open()?.call(call, &choice).await?.vm, json);
     if !json {
         eprintln!("older recovery points still hold the disk, until they expire");
     }
@@ -33,7 +34,8 @@ pub(super) async fn exclude(Args { vm, disk, connection }: Args, json: bool) -> 
 
 pub(super) async fn include(Args { vm, disk, connection }: Args, json: bool) -> CommandResult {
     let call = api::vm_calls::include_disk().of(&vm);
-    show(&connection.open()?.call(call, &api::DiskChoice { disk }).await?.vm, json);
+    let choice = api::DiskChoice { disk, dry_run: false };
+    show(&connection.open()?.call(call, &choice).await?.vm, json);
     Ok(ExitCode::SUCCESS)
 }
 

@@ -16,7 +16,7 @@ use outrider_state::points::test_restores;
 use crate::api::operator::retention::rule_of;
 
 /// Maximum number of members or moves in a list that is meant for a page.
-const MAX_LISTED_VMS: usize = 200;
+pub(super) const MAX_LISTED_VMS: usize = 200;
 
 pub(super) fn groups(state: &State) -> Vec<api::GroupWithRetention> {
     let mut members = state.members_by_group();

@@ -3,12 +3,15 @@
 use outrider_api as api;
 use outrider_proto::ids::{CleanupTaskId, VmKey};
 use outrider_state::Change;
+use serde_json::json;
 use tonic::Status;
 
 use super::{view, vm_settings};
-use crate::api::operator::OperatorService;
+use crate::api::facts::decide;
 use crate::api::operator::names::{self, NameError};
 use crate::api::operator::refusals::named;
+use crate::api::operator::targets::losses;
+use crate::api::operator::{OperatorService, confirmations};
 use crate::api::refused;
 
 impl OperatorService {
@@ -33,6 +36,8 @@ impl OperatorService {
 
     pub async fn settle_vm(&self, wanted: &str) -> Result<api::VmAnswer, Status> {
         let vm = self.visible_vm(wanted)?;
+        self.as_previewed(|state| confirmations::settlement(state, wanted))?;
+
         self.propose(Change::SettleVm { vm: vm.clone() }).await?;
         tracing::info!(
             operator = self.caller.name,
@@ -74,7 +79,17 @@ impl OperatorService {
     ) -> Result<api::VmAnswer, Status> {
         let (vm, change) =
             self.read(|state| vm_settings::exclusion(state, wanted, &choice.disk, excluded))?;
+        decide(|facts| {
+            let Change::ExcludeDisk { disk, .. } = &change else { return };
+            let name = self.read(|state| state.vms.get(&vm).map(|vm| vm.name.clone()));
+            let exclusion = json!({ "disk_id": disk.id, "slot": disk.slot, "excluded": excluded });
+            let topic = facts.topic(&format!("disks of {vm}"));
+            topic.add("disk", &name.unwrap_or_default(), &exclusion);
+        })?;
 
+        if choice.dry_run {
+            return self.vm_answer(&vm);
+        }
         self.change_vm(&vm, change).await
     }
 
@@ -85,6 +100,7 @@ impl OperatorService {
     ) -> Result<api::VmAnswer, Status> {
         let (vm, change) =
             self.read(|state| vm_settings::confirmation(state, wanted, confirmed))?;
+        self.as_previewed(|state| confirmations::guardians(state, wanted))?;
 
         self.change_vm(&vm, change).await
     }
@@ -108,6 +124,11 @@ impl OperatorService {
 
         let change = Change::ForgetVm { vm: vm.clone() };
         let copy_loss = self.copy_loss(change.clone()).ok();
+        decide(|facts| {
+            let loss = copy_loss.clone().unwrap_or_default();
+            self.read(|state| losses::state_facts(facts, state, &change, &loss));
+        })?;
+
         let answer = self.read(|state| api::ForgottenVm {
             name: state.vms.get(&vm).map(|vm| vm.name.clone()).unwrap_or_default(),
             points: state.points.totals(&vm).count(),

@@ -38,6 +38,7 @@ impl OperatorService {
         }
 
         let points = self.point_ids(&point_ids)?;
+        self.confirm_point_action(api::PointAction::Delete, &points)?;
         self.delete_listed_points(std::slice::from_ref(&points), &why, last).await?;
         Ok(self.shown(&points))
     }
@@ -51,24 +52,14 @@ impl OperatorService {
         last: bool,
     ) -> Result<(), Status> {
         let why = reason(why)?;
-        let deletion = |points: &[PointId]| RetentionChange::Delete {
-            points: points.iter().map(|point| (*point, CleanupTaskId::random())).collect(),
-            by: self.caller.name.clone(),
-            why: why.clone(),
-            mode: if last { DeleteMode::EvenLast } else { DeleteMode::Asked },
-        };
+        let deletion = |points: &[PointId]| self.point_deletion(points, &why, last);
 
         let points = batches.concat();
         let mut names: Vec<String> = points.iter().map(ToString::to_string).collect();
         names.sort();
         let identity = format!("delete {}{}", names.join(" "), if last { " --last" } else { "" });
 
-        self.spare_clean_points(&points).await?;
-        for batch in batches {
-            self.check(&deletion(batch))?;
-            tokio::task::yield_now().await;
-        }
-        self.check_clock().await?;
+        self.check_point_deletion(batches, &why, last).await?;
         self.require_approval(&Change::Retention(Box::new(deletion(&points))), &identity).await?;
 
         for batch in batches {
@@ -79,6 +70,30 @@ impl OperatorService {
         let operator = &self.caller.name;
         tracing::info!(operator, points = points.len(), "recovery points were deleted");
         Ok(())
+    }
+
+    /// Refuses what [`Self::delete_listed_points`] refuses before it asks for a second operator.
+    pub(in crate::api::operator) async fn check_point_deletion(
+        &self,
+        batches: &[Vec<PointId>],
+        why: &str,
+        last: bool,
+    ) -> Result<(), Status> {
+        self.spare_clean_points(&batches.concat()).await?;
+        for batch in batches {
+            self.check(&self.point_deletion(batch, why, last))?;
+            tokio::task::yield_now().await;
+        }
+        self.check_clock().await
+    }
+
+    fn point_deletion(&self, points: &[PointId], why: &str, last: bool) -> RetentionChange {
+        RetentionChange::Delete {
+            points: points.iter().map(|point| (*point, CleanupTaskId::random())).collect(),
+            by: self.caller.name.clone(),
+            why: why.to_owned(),
+            mode: if last { DeleteMode::EvenLast } else { DeleteMode::Asked },
+        }
     }
 
     pub async fn undelete_points(
@@ -101,6 +116,7 @@ impl OperatorService {
         let points = self.point_ids(&request.point_ids)?;
         let operator = &self.caller.name;
         let why = reason(&request.why)?;
+        self.confirm_point_action(api::PointAction::Hold, &points)?;
         self.keep(RetentionChange::Hold { points: points.clone(), by: operator.clone(), why })
             .await?;
 
@@ -113,6 +129,8 @@ impl OperatorService {
         request: api::PointIds,
     ) -> Result<api::RetainedPoints, Status> {
         let points = self.point_ids(&request.point_ids)?;
+        self.as_previewed(|state| self.preview_release(state, &request.point_ids))?;
+
         let change = RetentionChange::Release { points: points.clone() };
         let effect = effects::of_points(&self.check(&change)?, &points, self.now());
         self.keep(change).await?;
@@ -129,6 +147,7 @@ impl OperatorService {
         let points = self.point_ids(&request.point_ids)?;
         let until_ms = request.until_unix_ms;
         self.check_lock_end(until_ms, request.long_lock).await?;
+        self.confirm_point_action(api::PointAction::Lock, &points)?;
 
         let operator = &self.caller.name;
         self.keep(RetentionChange::Lock { points: points.clone(), by: operator.clone(), until_ms })
@@ -210,7 +229,7 @@ impl OperatorService {
         })
     }
 
-    fn point_ids(&self, texts: &[String]) -> Result<Vec<PointId>, Status> {
+    pub(super) fn point_ids(&self, texts: &[String]) -> Result<Vec<PointId>, Status> {
         if texts.is_empty() {
             return Err(Status::invalid_argument(
                 "name at least one recovery point; `outrider point list` shows them",

@@ -1,7 +1,7 @@
 //! Says which recovery points are kept and which expire, VM by VM and in pages.
 
 use outrider_api as api;
-use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_settings::retention::RetentionRule;
 use outrider_state::State;
 use outrider_state::points::Point;
@@ -10,6 +10,7 @@ use outrider_state::retention::policy::RetentionVerdict;
 use tonic::Status;
 
 use super::{RetentionContext, effects, rule_of};
+use crate::api::facts::decide;
 use crate::api::operator::names::NameError;
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names};
@@ -24,6 +25,13 @@ impl OperatorService {
 
         self.read_copy(|state| {
             let selection = Selection::of(state, &request)?;
+            let new_rule = selection.new_rule(&request);
+            decide(|facts| {
+                if let Some((group, rule)) = new_rule {
+                    self.state_rule_change(facts, state, group, rule);
+                }
+            })?;
+
             if let Some(id) = selection.point.filter(|_| selection.vms.is_empty()) {
                 let unknown = || named(NameError::UnknownPoint(request.point_id.clone()));
                 let points = vec![context.one(state, &id).ok_or_else(unknown)?];
@@ -31,7 +39,9 @@ impl OperatorService {
             }
 
             let show = |point: &Point, verdict| context.judged(state, point, verdict);
-            Ok(selection.page(state, &request, self.now(), show))
+            let needs = new_rule.and_then(|(group, rule)| self.consent_to_rule(state, group, rule));
+            let page = selection.page(state, &request, self.now(), show);
+            Ok(api::RetentionPreview { needs: Vec::from_iter(needs), ..page })
         })
     }
 }
@@ -42,8 +52,8 @@ struct Selection {
     /// `point`: a way back, or a deleted one.
     vms: Vec<VmKey>,
     point: Option<PointId>,
-    /// Of the named group. The request's changes then apply to it, and not to each VM's own rule.
-    group_rule: Option<RetentionRule>,
+    /// The named group. The request's changes then apply to its rule, and not to each VM's own.
+    group: Option<(GroupId, RetentionRule)>,
 }
 
 impl Selection {
@@ -72,7 +82,16 @@ impl Selection {
             })?;
             vms.retain(|vm| *vm >= first);
         }
-        Ok(Self { vms, point, group_rule: group.map(|id| rule_of(state, id)) })
+        Ok(Self { vms, point, group: group.map(|id| (id, rule_of(state, id))) })
+    }
+
+    /// The rule that the request tries for a whole group. Only the first page of that can be
+    /// confirmed.
+    fn new_rule(&self, request: &api::RetentionPreviewRequest) -> Option<(GroupId, RetentionRule)> {
+        let (group, rule) = self.group?;
+        let is_whole = self.point.is_none() && request.vm.is_empty() && request.from_vm.is_empty();
+
+        request.keep.filter(|_| is_whole).map(|keep| (group, keep.applied_to(rule)))
     }
 
     /// Only the points that the page lists are passed to `show`.
@@ -96,7 +115,7 @@ impl Selection {
 
             let has_failed = failed_vms.contains(vm);
             let current = state.retention_of(vm);
-            let base_rule = self.group_rule.unwrap_or(current.rule);
+            let base_rule = self.group.map_or(current.rule, |(_, rule)| rule);
             let rule = request.keep.map_or(current.rule, |keep| keep.applied_to(base_rule));
             let due = (rule != current.rule)
                 .then(|| effects::expiring(state, vm, &current, has_failed, now_ms));

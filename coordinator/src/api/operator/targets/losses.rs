@@ -1,6 +1,8 @@
 //! Tells operators which off-site copies and other protection a change ends, and takes their word
 //! that the copies are meant to stop.
 
+mod facts;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_api as api;
@@ -12,8 +14,10 @@ use outrider_state::offsite::{CopyPolicySettings, StoppedCopy, TargetChange};
 use outrider_state::{Change, Command, Outcome, State};
 use tonic::Status;
 
+pub(in crate::api::operator) use self::facts::state_facts;
 use super::policies::NamedPolicy;
 use super::settings::invalid;
+use crate::api::facts::decide;
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names};
 use crate::api::refused;
@@ -23,7 +27,11 @@ impl OperatorService {
         &self,
         request: &api::CopyLossRequest,
     ) -> Result<api::CopyLoss, Status> {
-        self.copy_loss(self.planned_command(request)?)
+        let change = self.planned_command(request)?;
+        let loss = self.copy_loss(change.clone())?;
+
+        decide(|facts| self.read(|state| state_facts(facts, state, &change, &loss)))?;
+        Ok(loss)
     }
 
     /// What a change would stop.
@@ -64,6 +72,8 @@ impl OperatorService {
         target: &str,
         request: api::ConfirmCopyStopRequest,
     ) -> Result<api::CopyLoss, Status> {
+        self.as_previewed(|_| self.preview_copy_stop(target, &request.vms))?;
+
         let (stopped, vms) = self.stops_to_confirm(target, &request.vms)?;
         // Removed targets may have had the same name.
         let mut by_target: BTreeMap<TargetId, Vec<VmKey>> = BTreeMap::new();
