@@ -21,7 +21,7 @@ export function dialog({ title, text, content, yes, no = t(yes ? "cancel" : "clo
     };
     const confirmed = () => !isBlocked() && (name === null || typed.value.trim() === name.trim());
     const typed = h("input", { name: "confirm", autocomplete: "off" });
-    const go = h("button", { type: "submit", class: kind, disabled: name !== null }, yes);
+    const go = h("button", { type: "submit", class: kind, disabled: name !== null || isBlocked() }, yes);
     const refused = h("div", { class: "refused" });
     let isSending = false;
     const send = async (event) => {

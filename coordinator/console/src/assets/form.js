@@ -32,7 +32,7 @@ export function text(path, label, value = "", { hint = null, ...attributes } = {
  * @type {(path: string, label: string, value?: number, options?: InputOptions) => ReturnType<typeof part>}
  */
 export function number(path, label, value = 0, { hint = null, ...attributes } = {}) {
-  const input = h("input", { name: path, type: "number", min: 0, max: 10000, step: 1, ...attributes, value: value || "" });
+  const input = h("input", { name: path, type: "number", min: 0, max: Math.max(10000, value), step: 1, ...attributes, value: value || "" });
   return part(path, labelled(label, input, hint), () => Math.round(Number(input.value) || 0));
 }
 
@@ -46,11 +46,27 @@ export function check(path, label, value = false) {
   return part(path, h("label", { class: "option" }, input, h("span", null, label)), () => input.checked);
 }
 
-/** Several numbers that belong together: the request has all or none of them. */
+/**
+ * Several numbers, of which an edit sends those that were changed.
+ * If all are empty, that means something of its own, so no other person's number may stay.
+ */
 export function numbers(path, names, values, label) {
   const fields = names.map((name) => number(name, label(name), values?.[name]));
   const read = () => Object.fromEntries(fields.map((one) => [one.path, one.read()]));
-  return part(path, h("div", { class: "numbers" }, fields.map((one) => one.element)), read);
+  const isEmpty = () => fields.every((one) => one.read() === 0);
+  const whole = part(path, h("div", { class: "numbers" }, fields.map((one) => one.element)), read);
+
+  return {
+    ...whole,
+    fields,
+    changes: () => (isEmpty() ? read() : request(fields, false)),
+    rebase(stored) {
+      if (isEmpty() && isChanged(this)) fields.forEach((one, n) => (one.first = stored.fields[n].first));
+      else rebase(fields, stored.fields);
+      this.first = stored.first;
+      whole.element.dispatchEvent(new Event("input", { bubbles: true }));
+    },
+  };
 }
 
 /**
@@ -107,18 +123,46 @@ function labelled(label, input, hint) {
   return field(label, hint ? [input, h("small", { class: "quiet" }, hint)] : input);
 }
 
+const isChanged = ({ read, first }) => JSON.stringify(read()) !== first;
 const isNothing = (value) => ["", false, 0].includes(value) || (Array.isArray(value) && value.length === 0);
 
 /** The request of these fields: for something new what is filled in, else what was changed. @returns {any} */
 export function request(fields, isNew) {
   const body = {};
-  for (const { path, read, first, hasDefault = false } of fields) {
-    const value = read();
-    if (isNew && !hasDefault ? isNothing(value) : JSON.stringify(value) === first) continue;
+  for (const one of fields) {
+    const { path, read, changes = read, hasDefault = false } = one;
+    if (isNew && !hasDefault ? isNothing(read()) : !isChanged(one)) continue;
     const names = path.split(".");
     const last = names.pop();
     const place = names.reduce((at, name) => (at[name] ??= {}), body);
-    place[last] = value;
+    place[last] = isNew ? read() : changes();
   }
   return body;
+}
+
+/**
+ * Takes in what another person has saved. `storedFields` are those of the same form, opened anew.
+ * An unchanged field shows the new value, and a changed list gets both persons' additions and removals.
+ */
+export function rebase(fields, storedFields) {
+  for (const [n, one] of fields.entries()) {
+    const stored = storedFields[n];
+    if (one.rebase) {
+      one.rebase(stored);
+    } else if (one.element && !isChanged(one)) {
+      if (one.first === stored.first) continue;
+      one.element.replaceWith(stored.element);
+      Object.assign(one, { changes: undefined }, stored);
+    } else if (Array.isArray(stored.read())) {
+      one.changes = () => merged(JSON.parse(one.first), one.read(), stored.read());
+    } else {
+      one.first = stored.first;
+    }
+  }
+}
+
+function merged(original, own, stored) {
+  const isRemoved = (item) => original.includes(item) && !own.includes(item);
+  const added = own.filter((item) => !original.includes(item) && !stored.includes(item));
+  return [...stored.filter((item) => !isRemoved(item)), ...added];
 }

@@ -33,6 +33,8 @@ export function livePlan({ read, preview, show }) {
   return {
     /** Call it after each change of the form, with a pause if a person is typing. */
     replan,
+    /** Resolves when the plan of the present form is shown. */
+    settled: refresh.flush,
     /** The answer on the page; undefined while it is outdated, and after an error. */
     answer: () => shown?.answer,
     /**

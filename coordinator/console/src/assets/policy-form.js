@@ -1,7 +1,8 @@
 // The fields of a backup policy: of a group, or of one of its members.
-import { ask } from "./api.js";
+import { ask, askToEdit } from "./api.js";
+import { acceptsLoss, lossWarnings } from "./copy-loss.js";
 import { dialog } from "./dialog.js";
-import { check, choice, request, text } from "./form.js";
+import { check, choice, rebase, request, text } from "./form.js";
 import { bytes } from "./format.js";
 import { say } from "./parts.js";
 import { quantity } from "./quantity.js";
@@ -37,14 +38,30 @@ export function policyFields(/** @type {Api.BackupPolicy} */ policy) {
 }
 
 export async function editVmPolicy(/** @type {Api.Vm} */ { vm, name, group_id: id }) {
-  const { group } = await ask("GET", `/groups/${id}`);
-  const own = group.own_policies.find((one) => one.vm === vm);
-  const fields = policyFields(own?.policy ?? group.policy);
+  let stored = await askToEdit(`/groups/${id}`);
+  const ownPolicy = () => stored.group.own_policies.find((one) => one.vm === vm)?.policy;
+  const storedFields = () => policyFields(ownPolicy() ?? stored.group.policy);
+  const fields = storedFields();
   const reset = check("reset", t("policy.reset"));
-  const submit = () => {
-    const changes = request(fields, false);
-    return (reset.read() || "policy" in changes) && ask("PATCH", `/groups/${id}`, { only_for: vm, ...(reset.read() ? {} : changes) });
+
+  const save = async () => {
+    const changes = reset.read() ? {} : request(fields, false);
+    if (!reset.read() && !changes.policy) return false;
+
+    const settings = { only_for: vm, ...changes };
+    const plan = await ask("POST", "/groups/preview", { ...settings, group: id });
+    if (!(await acceptsLoss(lossWarnings(plan.copy_loss)))) throw new Error(t("policy.notSaved"));
+    return ask("PATCH", `/groups/${id}`, settings, stored, plan);
   };
-  const content = [own && reset.element, fields.map((one) => one.element)];
-  if (await dialog({ title: `${t("policy.ofVm")}: ${name}`, text: t("policy.ofVmNote", { group: group.name }), content, yes: t("save"), submit })) say(t("policy.saved"));
+  const submit = () =>
+    save().catch(async (error) => {
+      if (error.isOutdated) {
+        stored = await askToEdit(`/groups/${id}`);
+        rebase(fields, storedFields());
+      }
+      throw error;
+    });
+
+  const content = [ownPolicy() && reset.element, fields.map((one) => one.element)];
+  if (await dialog({ title: `${t("policy.ofVm")}: ${name}`, text: t("policy.ofVmNote", { group: stored.group.name }), content, yes: t("save"), submit })) say(t("policy.saved"));
 }

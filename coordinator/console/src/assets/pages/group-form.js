@@ -1,10 +1,13 @@
 // A new group in four steps, or changes of one. What it would lead to is shown beside them, and nothing is done before it is saved.
 
-import { ask } from "../api.js";
-import { acceptsLoss, previewGroupLoss } from "../copy-loss.js";
+import { ask, askToEdit } from "../api.js";
+import { acceptsLoss, lossWarnings } from "../copy-loss.js";
 import { fill, h } from "../dom.js";
-import { check, choice, editableList, latest, lines, number, part, request, text } from "../form.js";
-import { action, failure, folded, may, option, pageTitle, say } from "../parts.js";
+import { check, choice, editableList, lines, number, part, rebase, request, text } from "../form.js";
+import { effect, expiryWarning, groupPage } from "../group-parts.js";
+import { groupPath } from "../group-path.js";
+import { livePlan } from "../live-plan.js";
+import { action, failure, folded, option, pageTitle, prose, say } from "../parts.js";
 import { definePage } from "../routes.js";
 import { policyFields } from "../policy-form.js";
 import { acceptsQuantities, quantity } from "../quantity.js";
@@ -12,14 +15,13 @@ import { FACTS } from "../recovery.js";
 import { PRESETS, retentionPicker } from "../retention-picker.js";
 import { rulePicker, windowPicker, zoneOptions } from "../schedule-picker.js";
 import { wizard } from "../steps.js";
-import { addTarget } from "../target-forms.js";
 import { t, word } from "../texts.js";
 import "../texts/group-form.js";
 import { vmTree } from "../vm-tree.js";
-import { effect, groupPage } from "./groups.js";
 
 const HOUR = 3600000;
 const TYPING_PAUSE_MS = 300;
+const SECOND_OPERATOR = "OUT-C-0121";
 /** The conditions of a rule, by their names in the API, each with an example. */
 const CONDITIONS = {
   name_patterns: "prod-*",
@@ -32,65 +34,117 @@ const CONDITIONS = {
   cluster_group_patterns: "SQL *",
 };
 
-/** @typedef {Partial<Api.GroupDetails> & Api.HostList & { ticked: string[] }} GroupFormData */
+/** @typedef {Partial<Api.GroupDetails> & Api.HostList & { ticked: string[], stored?: Api.GroupDetails, targets?: Api.Target[] }} GroupFormData */
 
 export const groupForm = definePage("groupForm", {
   async load({ group, vm: chosen }) {
-    const [found, { hosts }] = await Promise.all([ask("GET", group ? `/groups/${encodeURIComponent(group)}` : "/groups"), ask("GET", "/hosts")]);
-    if (group) return { ...found, hosts, ticked: found.listed.map((vm) => vm.vm) };
+    if (group) return loadStored(group);
+
+    const [found, { hosts }] = await Promise.all([ask("GET", "/groups"), ask("GET", "/hosts")]);
     const asked = await Promise.all(chosen.map((vm) => ask("GET", `/vms/${encodeURIComponent(vm)}`)));
     const ticked = asked.flatMap(({ vm }) => vm?.vm ?? []);
     // The first group protects everything, unless it is made for some VMs.
     const patterns = found.groups.length === 0 && ticked.length === 0 ? ["*"] : [];
     const fresh = /** @type {Api.GroupWithRetention} */ ({ name: "", name_patterns: patterns, zone: Intl.DateTimeFormat().resolvedOptions().timeZone, schedule: { rules: ["daily at 22:00"] }, keep: PRESETS.standard, policy: { minimum: "crash" } });
-    const { targets } = may("admin") ? await ask("GET", "/targets") : { targets: [] };
+    const { targets } = await ask("GET", "/targets");
     return { group: fresh, listed: [], hosts, ticked, targets: targets.filter((target) => target.pull_from.length === 0) };
   },
   render(data, { group: wanted }) {
     const { group } = data;
     const isNew = !wanted;
     const title = pageTitle(isNew ? t("newGroup") : t("changeGroup", { name: group.name }));
-    if (!may("admin")) return [title, h("p", null, t("notAllowed"))];
-
-    const copies = copyChoice(data.targets);
-    const steps = [memberStep(data), scheduleStep(group), retentionStep(group), optionStep(data, isNew && copies.element)];
-    const body = () => request(steps.flatMap((step) => step.fields), isNew);
-    const outcome = h("section", { class: "card plan", "aria-live": "polite" });
-    const refused = h("div", { class: "refused" });
-    const save = h("button", { type: "submit", class: "primary" }, t("save"));
-    const preview = latest(
-      () => (steps[0].isEmpty() ? h("p", { class: "quiet" }, t("form.chooseSome")) : ask("POST", "/groups/preview", { ...body(), group: wanted ?? "" }).then((plan) => effect(plan, copies.read()), failure)),
-      (content) => fill(outcome, h("h2", null, t("outcome")), content),
-    );
-    const changed = () => {
-      fill(refused);
-      preview(TYPING_PAUSE_MS);
-    };
-    const submit = async (event) => {
-      event.preventDefault();
-      save.disabled = true;
-      try {
-        await preview.flush();
-        if (!(await acceptsQuantities(steps.flatMap((step) => step.fields)))) return;
-        if (!(await acceptsLoss(await previewGroupLoss(wanted ?? "", body(), copies.read())))) return;
-        const accepted = { ...body(), reduce_protection: true, long_lock: true };
-        const { group: saved, not_durable: why } = await (isNew ? ask("POST", "/groups", accepted) : ask("PATCH", `/groups/${encodeURIComponent(wanted)}`, accepted));
-        const notices = [why && `${t("notDurable")} (${why})`, await copies.addPolicy(saved)].filter(Boolean);
-        // The next page clears all notices first.
-        if (notices.length > 0) addEventListener("hashchange", () => say(notices.join(" ")), { once: true });
-        location.hash = groupPage(saved);
-      } catch (error) {
-        fill(refused, failure(error));
-      } finally {
-        save.disabled = false;
-      }
-    };
-    // Enter in an early step of a new group must not save it with steps that nobody has seen.
-    const enter = (event) => !(isNew && event.key === "Enter" && event.target.matches("input") && save.closest("[hidden]"));
-    preview();
-    return [title, h("form", { class: "two-sides", onsubmit: submit, oninput: changed, onkeydown: enter }, h("div", null, wizard(steps, save, { always: !isNew }), refused), outcome)];
+    return [title, form(data, isNew)];
   },
 });
+
+/** @returns {Promise<GroupFormData>} */
+async function loadStored(group) {
+  const [stored, { hosts }] = await Promise.all([groupPath(group).then(askToEdit), ask("GET", "/hosts")]);
+  return { ...stored, stored, hosts, ticked: stored.listed.map((vm) => vm.vm) };
+}
+
+function formSteps(/** @type {GroupFormData} */ data, copies = null) {
+  return [memberStep(data), scheduleStep(data.group), retentionStep(data.group), optionStep(data, copies)];
+}
+
+function form(/** @type {GroupFormData} */ data, isNew) {
+  const id = data.group.group_id ?? "";
+  let { stored } = data;
+  const copies = copyChoice(data.targets);
+  const steps = formSteps(data, isNew && copies.element);
+  const fields = steps.flatMap((step) => step.fields);
+
+  const outcome = h("section", { class: "card plan", "aria-live": "polite" });
+  const refused = h("div", { class: "refused" });
+  const save = h("button", { type: "submit", class: "primary" }, t("save"));
+  const describe = ({ answer = null, error = null }) => {
+    if (error) return failure(error);
+    return answer ? effect(answer, copies.read()) : h("p", { class: "quiet" }, t("form.chooseSome"));
+  };
+  const plan = livePlan({
+    read: () => request(fields, isNew),
+    preview: async (settings) => (isNew && steps[0].isEmpty() ? null : ask("POST", "/groups/preview", { ...settings, group: id })),
+    show: (shown) => fill(outcome, h("h2", null, t("outcome")), describe(shown)),
+  });
+
+  const send = async (settings, /** @type {Api.GroupPreview} */ shown) => {
+    const losses = lossWarnings(shown.copy_loss, { continued: copies.read(), members: shown.members });
+    if (!(await acceptsLoss([...losses, expiryWarning(shown.retention)].filter(Boolean)))) return;
+
+    const accepted = { ...settings, reduce_protection: true, long_lock: true };
+    const saving = isNew ? ask("POST", "/groups", accepted, shown) : ask("PATCH", await groupPath(id), accepted, stored, shown);
+    const { group, notice } = await savedGroup(saving, shown.group);
+    leave(group, [notice, await copies.addPolicy(group)].filter(Boolean));
+  };
+  const takeInChanges = async () => {
+    const now = await loadStored(id);
+    rebase(fields, formSteps(now).flatMap((step) => step.fields));
+    ({ stored } = now);
+    plan.replan();
+  };
+  const submit = async (event) => {
+    event.preventDefault();
+    save.disabled = true;
+    try {
+      await plan.settled();
+      if (await acceptsQuantities(fields)) await plan.confirm(send);
+    } catch (error) {
+      // If that fails too, the plan says why.
+      if (error.isOutdated && !isNew) await takeInChanges().catch(() => null);
+      fill(refused, failure(error));
+    } finally {
+      save.disabled = false;
+    }
+  };
+  const changed = () => {
+    fill(refused);
+    plan.replan(TYPING_PAUSE_MS);
+  };
+  // Enter in an early step of a new group must not save it with steps that nobody has seen.
+  const enter = (event) => !(isNew && event.key === "Enter" && event.target.matches("input") && save.closest("[hidden]"));
+
+  plan.replan();
+  return h("form", { class: "two-sides", onsubmit: submit, oninput: changed, onkeydown: enter }, h("div", null, wizard(steps, save, { always: !isNew }), refused), outcome);
+}
+
+/** A group is saved even if its retention has to wait for a second person. */
+async function savedGroup(/** @type {Promise<Api.SavedGroup>} */ saving, /** @type {Api.GroupWithRetention} */ planned) {
+  try {
+    const { group, not_durable: why } = await saving;
+    return { group, notice: why && `${t("notDurable")} (${why})` };
+  } catch (error) {
+    if (error.code !== SECOND_OPERATOR) throw error;
+    const { group } = await ask("GET", await groupPath(planned.name));
+    return { group: { ...group, keep: planned.keep }, notice: prose(error.message) };
+  }
+}
+
+function leave(/** @type {Api.Group} */ group, notices) {
+  // The next page clears all notices first.
+  const tell = () => say(notices.map((notice) => h("span", { class: "next" }, notice)));
+  if (notices.length > 0) addEventListener("hashchange", tell, { once: true });
+  location.hash = groupPage(group);
+}
 
 function memberStep(/** @type {GroupFormData} */ { group, listed, hosts, ticked: first }) {
   const name = text("name", t("name"), group.name, { required: true, maxlength: 100 });
@@ -151,7 +205,15 @@ function scheduleStep(/** @type {Api.GroupWithRetention} */ { schedule, policy, 
   const firstFull = picked("schedule.first_full_hours", windowPicker(schedule?.first_full_hours ?? [], t("form.addFirstFull")));
   const stops = check("schedule.stop_at_end", t("field.stop_at_end"), schedule?.stop_at_end);
   const blackouts = lines("schedule.blackouts", t("field.blackouts"), schedule?.blackouts, { placeholder: "12-24..01-01" });
+  // Without a window, there is no end at which backups could stop.
+  const followWindows = () => {
+    const box = stops.element.querySelector("input");
+    box.disabled = hours.read().length + firstFull.read().length === 0;
+    box.checked &&= !box.disabled;
+  };
+  followWindows();
   const limits = folded(t("moreTimes"), h("strong", null, t("field.hours")), hours.element, stops.element, h("strong", null, t("field.first_full_hours")), firstFull.element, blackouts.element);
+  limits.addEventListener("input", followWindows);
   return { title: t("form.schedule"), fields: [rules, zone, hours, firstFull, stops, blackouts], content: [rules.element, zone.element, limits] };
 }
 
@@ -171,13 +233,13 @@ function copyChoice(/** @type {Api.Target[]} */ targets = []) {
     return target && add().then(() => null, (error) => t("form.noPolicy", { why: error.message }));
   };
   const newTarget = async () => {
-    const { target } = await addTarget();
+    const { target } = await (await import("../target-forms.js")).addTarget();
     if (!target) return;
     targets.push(target);
     element.querySelector("select").append(h("option", { value: target.name, selected: true }, target.name));
     element.dispatchEvent(new Event("input", { bubbles: true }));
   };
-  return { element: [element, h("p", null, action(t("targets.add"), newTarget))], read, addPolicy };
+  return { element: [element, h("p", null, action(t("form.addTarget"), newTarget))], read, addPolicy };
 }
 
 function optionStep(/** @type {GroupFormData} */ { group, hosts }, copies) {
@@ -188,11 +250,13 @@ function optionStep(/** @type {GroupFormData} */ { group, hosts }, copies) {
     const inHours = ["point", "copy"].includes(name);
     return quantity(`objectives.${objective}`, `${word("objective", name)} (${inHours ? t("form.hours") : t("form.days")})`, group.objectives?.[objective], { unit: inHours ? "h" : "d" });
   });
+  // The stored host may have been removed.
+  const testHosts = [...new Set([...hosts.map(({ name }) => name), policy.prove?.host])].filter(Boolean);
   const rare = [
     quantity("policy.bandwidth_limit", t("field.bandwidth_limit"), policy.bandwidth_limit, { unit: "MiB/s" }),
     ...others,
     choice("policy.prove.how", t("field.proveHow"), policy.prove?.how, ["boot", "disks"].map((one) => [one, word("proveHow", one)])),
-    choice("policy.prove.host", t("field.proveHost"), policy.prove?.host ?? "", [["", t("form.ownHost")], ...hosts.map(({ name }) => [name, name])]),
+    choice("policy.prove.host", t("field.proveHost"), policy.prove?.host ?? "", [["", t("form.ownHost")], ...testHosts.map((name) => [name, name])]),
     text("policy.prove.folder", t("field.proveFolder"), policy.prove?.folder),
     check("own_keys", t("field.own_keys"), group.own_keys),
     number("order", t("field.order"), group.order, { hint: t("hint.order") }),

@@ -1,12 +1,15 @@
 // Protection groups: who is in them as they match now, and their next runs.
 
 import { ask, query as toQuery } from "../api.js";
-import { lossWarnings, previewLoss } from "../copy-loss.js";
-import { confirm } from "../dialog.js";
+import { lossWarnings } from "../copy-loss.js";
+import { scheduleText } from "../copy-schedules.js";
 import { h } from "../dom.js";
-import { duration, zoned } from "../format.js";
+import { duration } from "../format.js";
+import { approvalWarning, chosen, groupPage, moveList, runList, schedule } from "../group-parts.js";
+import { groupPath } from "../group-path.js";
 import { isOpen, jobTable, startTime, updateJob } from "../job-parts.js";
-import { action, badge, card, condition, empty, facts, kindTag, may, me, menu, option, pageTitle, recoverLink, vmName, when } from "../parts.js";
+import { action, badge, card, condition, empty, facts, kindTag, may, me, menu, option, pageTitle, prose, recoverLink, vmName, when } from "../parts.js";
+import { planDialog } from "../plan-dialog.js";
 import { describeObjectives, recoveryColumns } from "../recovery.js";
 import { describeRetention, retentionTimeline } from "../retention-picker.js";
 import { address, definePage, frame } from "../routes.js";
@@ -14,45 +17,14 @@ import { resultCounts, retryButton, runPage, runTable, skippedVms } from "../run
 import { loadStatistics, statistics } from "../statistics.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
-import { scheduleText } from "../target-forms.js";
 import { t, word } from "../texts.js";
 import "../texts/groups.js";
-import { testRestore } from "../vm-actions.js";
 
-/** Runs and members that the page of a group lists. */
+/** A longer list of groups can be searched. */
 const LISTED = 7;
 const MEMBERS = 50;
 const JOBS = 10;
 const RUNS = 3;
-
-export function groupPage(/** @type {Api.Group} */ group) {
-  return `#/groups/${encodeURIComponent(group.group_id)}`;
-}
-
-/** What chooses the virtual machines. */
-function chosen(/** @type {Api.Group} */ group) {
-  const parts = [
-    ["", group.name_patterns.map((pattern) => (pattern === "*" ? t("groups.all") : pattern))],
-    [t("onHosts"), group.host_patterns],
-    [t("inClusters"), group.cluster_patterns],
-    [t("withLabel"), group.label_patterns],
-    [t("inFolder"), group.folder_patterns],
-    [t("inClusterGroup"), group.cluster_group_patterns],
-    [t("exceptFor"), group.except_patterns],
-    [t("exceptLabel"), group.except_label_patterns],
-  ];
-  const shown = parts.filter(([, patterns]) => patterns.length > 0);
-  return shown.map(([what, patterns]) => `${what} ${patterns.join(", ")}`.trim()).join("; ") || t("byName");
-}
-
-/** When a group runs. */
-function schedule(/** @type {Api.Group} */ group) {
-  if (!group.schedule) return group.policy?.every_ms ? t("everyTime", { time: duration(group.policy.every_ms) }) : t("whenAsked");
-  const { rules, zone, hours, blackouts, first_full_hours: first, stop_at_end: stops } = group.schedule;
-  const only = [hours.length > 0 && t("onlyAt", { hours: hours.join("; ") }), first?.length > 0 && t("firstFullAt", { hours: first.join("; ") }), stops && t("stopsAtEnd")];
-  const limits = [...only, blackouts.length > 0 && t("notOn", { days: blackouts.join(", ") })];
-  return [`${rules.join("; ")} (${zone})`, ...limits.filter(Boolean)].join(", ");
-}
 
 function nextRun(/** @type {Api.Group} */ group) {
   if (group.paused_by) return badge("warn", t("pausedBy", { who: group.paused_by }));
@@ -104,19 +76,39 @@ export const groups = definePage("groups", {
   },
 });
 
-async function remove(/** @type {Api.Group} */ group, points) {
+async function remove(/** @type {Api.Group} */ group) {
+  const path = await groupPath(group.group_id);
   const keep = h("input", { type: "radio", name: "points", value: "keep", checked: true });
   const drop = h("input", { type: "radio", name: "points", value: "delete" });
-  const question = points > 0 && h("fieldset", null, h("legend", null, t("pointsOfGroup", { n: points })), option(keep, t("keepPoints")), option(drop, t("deletePoints")));
-  const submit = () => ask("DELETE", `/groups/${encodeURIComponent(group.group_id)}`, { points: drop.checked ? "delete" : "keep" });
-  const warnings = await previewLoss({ delete_group: group.group_id });
-  if (await confirm({ title: t("deleteGroup", { name: group.name }), text: t("deleteGroupNote"), content: [warnings, question], name: group.name, yes: t("deleteNow"), submit })) location.hash = "#/groups";
+  const legend = h("legend");
+  const question = h("fieldset", { hidden: true }, legend, option(keep, t("keepPoints")), option(drop, t("deletePoints")));
+
+  const describe = (/** @type {Api.DeletedGroup} */ plan) => {
+    const points = plan.points_kept + plan.points_deleted;
+    legend.textContent = t("pointsOfGroup", { n: points });
+    question.hidden = points === 0;
+    return [moveList(plan.effect.moves), lossWarnings(plan.copy_loss), approvalWarning(plan.needs, t("groups.deletionApproval"))];
+  };
+  const isDeleted = await planDialog({
+    title: t("deleteGroup", { name: group.name }),
+    text: t("deleteGroupNote"),
+    content: question,
+    name: group.name,
+    kind: "danger",
+    yes: t("deleteNow"),
+    read: () => /** @type {Api.DeleteGroupRequest} */ ({ points: drop.checked ? "delete" : "keep" }),
+    preview: (request) => ask("DELETE", path, { ...request, dry_run: true }),
+    describe,
+    send: (request, plan) => ask("DELETE", path, request, plan),
+  });
+  if (isDeleted) location.hash = "#/groups";
 }
 
 function pause(/** @type {Api.Group} */ group) {
   if (!may("operator")) return null;
   const set = (paused) => () => ask("POST", `/groups/${encodeURIComponent(group.group_id)}/pause`, { paused });
-  return group.paused_by ? action(t("resume"), set(false), { done: t("resumed") }) : action(t("pause"), set(true), { done: t("pausedNow") });
+  const resumed = (saved) => (saved.group.next_run_unix_ms ? t("resumed") : t("groups.resumedOnRequest"));
+  return group.paused_by ? action(t("resume"), set(false), { done: resumed }) : action(t("pause"), set(true), { done: t("pausedNow") });
 }
 
 export const group = definePage("group", {
@@ -125,7 +117,7 @@ export const group = definePage("group", {
     const members = toQuery({ group: wanted, limit: MEMBERS });
     const pastRuns = ask("GET", `/runs${toQuery({ group: wanted, limit: RUNS })}`).then(({ runs }) => ({ pastRuns: runs }));
     const targets = me.scoped ? {} : ask("GET", "/targets");
-    return Object.assign(...(await Promise.all([ask("GET", `/groups/${encodeURIComponent(wanted)}`), loadStatistics({ group: wanted }), ask("GET", `/vms${members}`), ask("GET", `/jobs${members}`), pastRuns, targets])));
+    return Object.assign(...(await Promise.all([groupPath(wanted).then((path) => ask("GET", path)), loadStatistics({ group: wanted }), ask("GET", `/vms${members}`), ask("GET", `/jobs${members}`), pastRuns, targets])));
   },
   job: (data, news) => updateJob(data.jobs, news),
   render(data) {
@@ -137,8 +129,8 @@ export const group = definePage("group", {
     const more = menu(t("more"), [
       pause(shown),
       runNow(shown, t("groups.retryFailed"), { failed_only: true }),
-      may("restore-operator") && retention.points > 0 && [h("a", { href: address("restoreMany", { group: shown.group_id }) }, t("restoreMany")), action(t("testRestore"), () => testRestore({ group: shown.group_id }))],
-      may("admin") && action(t("delete"), () => remove(shown, retention.points)),
+      may("restore-operator") && !me.scoped && retention.points > 0 && [h("a", { href: address("restoreMany", { group: shown.group_id }) }, t("restoreMany")), action(t("testRestore"), async () => (await import("../vm-actions.js")).testRestore({ group: shown.group_id }))],
+      may("admin") && action(t("delete"), () => remove(shown)),
     ]);
     return [
       pageTitle(shown.name, runNow(shown), may("admin") && h("a", { class: "button", href: `${groupPage(shown)}/edit` }, t("edit")), more),
@@ -150,7 +142,7 @@ export const group = definePage("group", {
         [t("points"), retention.points],
         [t("minimum"), word("level", policy?.minimum ?? "")],
         shown.lock_for_ms > 0 && [t("lockedFor"), duration(shown.lock_for_ms)],
-        shown.own_policies?.length > 0 && [t("ownPolicies"), shown.own_policies.map((own) => members.find((vm) => vm.vm === own.vm)?.name ?? own.vm).join(", ")],
+        shown.own_policies?.length > 0 && [t("ownPolicies"), shown.own_policies.map((own, n) => [n > 0 && ", ", ownerLink(own.vm, members)])],
         [t("testRestore"), policy?.prove?.after_backup ? t("afterEachBackup") : policy?.prove ? t("everyTime", { time: duration(policy.prove.every_ms) }) : t("never")],
         [t("recovery.objectives"), describeObjectives(shown.objectives)],
         shown.skipped_runs > 0 && [t("skipped"), shown.skipped_runs],
@@ -170,6 +162,12 @@ export const group = definePage("group", {
     ];
   },
 });
+
+/** Only the first members are known by name. */
+function ownerLink(vm, /** @type {Api.GroupMember[]} */ members) {
+  const name = members.find((member) => member.vm === vm)?.name;
+  return name ? vmName(vm, name) : prose(`VM ${vm}`);
+}
 
 function copyPolicies(/** @type {Api.Group} */ group, /** @type {Api.Target[]} */ targets) {
   const policies = targets.flatMap((target) => target.policies).filter((policy) => policy.group === group.name);
@@ -191,36 +189,11 @@ function memberTable(/** @type {Api.Vm[]} */ vms) {
   const columns = [
     { title: t("workload"), main: true, sort: (vm) => vm.name, cell: (vm) => [vmName(vm.vm, vm.name), kindTag(vm)] },
     { title: t("condition"), sort: (vm) => vm.condition, cell: condition },
-    { title: t("newest"), sort: (vm) => vm.last_point_unix_ms, cell: (vm) => when(vm.last_point_unix_ms) },
+    { title: t("newest"), sort: (vm) => vm.last_point_unix_ms, cell: (vm) => (vm.last_point_unix_ms ? when(vm.last_point_unix_ms) : t("none")) },
     ...recoveryColumns().slice(1),
     { title: t("points"), number: true, sort: (vm) => vm.points, cell: (vm) => vm.points },
     { title: t("host"), sort: (vm) => vm.host, cell: (vm) => vm.host || t("none") },
     { title: "", cell: (vm) => recoverLink(vm) },
   ];
   return table(columns, vms, { label: t("members"), key: (vm) => vm.vm });
-}
-
-/** The next runs in the group's time zone, with the kind where it is not the usual one. */
-function runList(/** @type {Api.PlannedRun[]} */ runs, zone) {
-  if (runs.length === 0) return h("p", { class: "quiet" }, t("noRuns"));
-  const kind = (run) => (run.kind === "incremental" ? null : h("span", { class: "quiet" }, ` ${word("backup", run.kind)}`));
-  return h("ul", { class: "plain" }, runs.slice(0, LISTED).map((run) => h("li", null, zoned(run.at_unix_ms, zone), kind(run))));
-}
-
-/** What a group with other settings would be: members, moves, runs, and what retention would remove. `continued`: the target that it gets a policy for. */
-export function effect(/** @type {Api.GroupPreview} */ { members, total, moved, runs, zone, retention, copy_loss: loss }, continued) {
-  const leaves = moved.filter((vm) => !vm.joins);
-  const joins = moved.filter((vm) => vm.joins);
-  return [
-    h("h3", null, t("membersNow", { n: total })),
-    total === 0 && h("p", null, badge("warn", t("noMembers"))),
-    total > 0 && h("p", { class: "names" }, members.slice(0, LISTED).map((vm) => vm.name).join(", "), total > LISTED && ` ${t("andMore", { n: total - LISTED })}`),
-    joins.length > 0 && h("ul", null, joins.slice(0, LISTED).map((vm) => h("li", null, t("takenFrom", { vm: vm.name, group: vm.from })))),
-    leaves.length > 0 && h("ul", null, leaves.slice(0, LISTED).map((vm) => h("li", null, vm.to ? t("goesTo", { vm: vm.name, group: vm.to }) : badge("warn", t("leftAlone", { vm: vm.name }))))),
-    lossWarnings(loss, { continued, members }),
-    h("h3", null, t("nextRuns")),
-    runList(runs, zone),
-    h("h3", null, t("points")),
-    retention.points === 0 ? h("p", { class: "quiet" }, t("noPoints")) : h("p", null, retention.expire > (retention.already_due ?? 0) ? badge("warn", t("wouldExpire", { n: retention.expire, of: retention.points })) : retention.expire > 0 ? t("dueAnyway", { n: retention.expire }) : t("wouldKeep", { n: retention.points })),
-  ];
 }

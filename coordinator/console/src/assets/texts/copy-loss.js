@@ -6,6 +6,7 @@ addTexts({
   "loss.vms": ["No more off-site copies to {target}: {vms}", "Keine externen Kopien mehr nach {target}: {vms}", "不再向 {target} 复制异地副本：{vms}"],
   "loss.policy": ["The copy policy {policy} is left without a group.", "Die Kopierrichtlinie {policy} hat dann keine Gruppe mehr.", "复制策略 {policy} 将不再关联任何组。"],
   "loss.protection": ["{what}: {vms}", "{what}: {vms}", "{what}：{vms}"],
+  "loss.retention": ["Shorter retention ({to} instead of {from})", "Kürzere Aufbewahrung ({to} statt {from})", "保留时间缩短（{to}，原为 {from}）"],
   "risk.title": ["Accept this risk?", "Dieses Risiko eingehen?", "接受此风险？"],
   "risk.accept": ["Accept the risk", "Risiko eingehen", "接受风险"],
   "loss.title": ["Reduce the protection?", "Schutz verringern?", "降低保护？"],

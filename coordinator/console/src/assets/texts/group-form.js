@@ -4,6 +4,7 @@ import { addTexts } from "../texts.js";
 
 addTexts({
   "field.proveAfter": ["Test restore after each backup, and by default at least every 30 days", "Testwiederherstellung nach jeder Sicherung, standardmäßig mindestens alle 30 Tage", "每次备份后测试恢复，默认至少每 30 天一次"],
+  "form.addTarget": ["Add a target", "Ziel hinzufügen", "添加目标"],
   "form.copyTo": ["Off-site copies", "Externe Kopien", "异地副本"],
   "form.noCopies": ["No copies", "Keine Kopien", "不复制"],
   "form.copyHint": ["Copies each backup to this target, with the group's retention. You can change this on the target's page.", "Kopiert jede Sicherung auf dieses Ziel, mit der Aufbewahrung der Gruppe. Das lässt sich auf der Seite des Ziels ändern.", "将每次备份复制到此目标，并沿用该组的保留策略。可在目标页面中更改。"],
@@ -115,5 +116,6 @@ addTexts({
   "policy.ofVm": ["Backup options", "Sicherungsoptionen", "备份选项"],
   "policy.ofVmNote": ["These options apply only to this VM. Later changes to them in group {group} do not affect it.", "Diese Optionen gelten nur für diese VM. Spätere Änderungen daran in der Gruppe {group} wirken sich nicht auf sie aus.", "仅适用于此虚拟机。以后在组 {group} 中更改这些选项不会影响它。"],
   "policy.reset": ["Use the options of the group again", "Wieder die Optionen der Gruppe verwenden", "恢复使用组的选项"],
+  "policy.notSaved": ["Nothing was saved.", "Nichts wurde gespeichert.", "未保存任何内容。"],
   "policy.saved": ["The options are saved.", "Die Optionen sind gespeichert.", "选项已保存。"],
 });
