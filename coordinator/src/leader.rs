@@ -83,6 +83,8 @@ pub struct Leader {
     changing_settings: tokio::sync::Mutex<()>,
     /// Held from the check of a change of access until its last command has been applied.
     pub(crate) changing_access: tokio::sync::Mutex<()>,
+    /// Held from the plan of restores that add VMs until their jobs exist.
+    pub(crate) starting_restores: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// All controllers. The lock is held for one decision, and never while anything waits.
@@ -138,6 +140,7 @@ impl Leader {
             protection: protection::ProtectionCache::default(),
             changing_settings: tokio::sync::Mutex::default(),
             changing_access: tokio::sync::Mutex::default(),
+            starting_restores: Arc::default(),
             introduced: tokio::sync::Mutex::default(),
         });
         (Arc::clone(&leader), Runner { leader, queue })

@@ -46,7 +46,7 @@ use outrider_proto::ids::{GroupId, JobId, VmKey};
 use outrider_proto::risk::{Risk, UnacceptedRisk};
 use outrider_state::State;
 use outrider_state::inventory::vms::Vm;
-use outrider_state::jobs::{Job, JobKind, Restore, RestorePurpose};
+use outrider_state::jobs::{Job, JobKind, Restore, RestorePurpose, Work};
 use outrider_state::points::Point;
 
 use self::claims::Claims;
@@ -204,6 +204,8 @@ struct Planner<'a> {
     /// The VMs that exist and that the caller may see, by name.
     /// The keys are in lower case.
     vms_by_name: BTreeMap<String, Vec<(&'a VmKey, &'a Vm)>>,
+    /// The hosts of the unfinished restores, by the names of the VMs that they will leave.
+    names_under_way: BTreeMap<&'a str, Vec<&'a str>>,
     claims: Claims<'a>,
 }
 
@@ -216,6 +218,18 @@ impl<'a> Planner<'a> {
             }
         }
 
+        let mut names_under_way: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for job in inputs.state.jobs.restores() {
+            if let Work::Restore(restore) = &job.work
+                && restore.leaves_vm()
+            {
+                names_under_way
+                    .entry(restore.name.as_str())
+                    .or_default()
+                    .push(restore.host.as_str());
+            }
+        }
+
         let earlier = EarlierJobs::new(inputs, intents, unresolved_vms);
         let (to_restore, skipped): (Vec<_>, Vec<_>) =
             intents.iter().partition(|intent| earlier.skip(intent).is_none());
@@ -224,6 +238,7 @@ impl<'a> Planner<'a> {
             inputs,
             volumes: Volumes::new(inputs),
             vms_by_name,
+            names_under_way,
             claims: Claims::new(inputs.state, &skipped, &to_restore),
             earlier,
         }

@@ -133,6 +133,16 @@ impl Facts {
     }
 }
 
+/// Stands in the facts for a text that is too long to show, such as a certificate. Empty stays empty.
+pub(crate) fn fingerprint(text: &str) -> String {
+    if text.is_empty() {
+        return String::new();
+    }
+
+    let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
+    hex::encode(&digest.as_ref()[..6])
+}
+
 /// What an operation has decided.
 #[derive(Debug)]
 pub enum Decision {
@@ -187,6 +197,19 @@ pub async fn observing<T>(
 #[must_use]
 pub fn are_wanted() -> bool {
     OBSERVER.try_with(|observer| observer.borrow().decision.is_none()).unwrap_or(false)
+}
+
+/// The ids of a topic's subjects in the previews that the present call confirms. This is how an
+/// operation obeys a finding of its preview that is too slow to repeat.
+#[must_use]
+pub fn shown_subjects(topic: &str) -> BTreeSet<String> {
+    let ids = OBSERVER.try_with(|observer| {
+        let previews = &observer.borrow().previews;
+        let topics = previews.iter().filter_map(|preview| preview.0.get(topic));
+        topics.flat_map(|topic| topic.0.keys().cloned()).collect()
+    });
+
+    ids.unwrap_or_default()
 }
 
 /// States the facts of the present operation.

@@ -30,22 +30,27 @@ calls! {
 
     /// what a restore would do; changes nothing
     plan: POST "/restores/plan" (RestoreRequest) -> RestorePlanAnswer, RestoreOperator, unaudited,
-        idempotent, waits(MAX_PREVIEW_TIME), flag(SKIP_PREVIEW);
+        idempotent, previews, waits(MAX_PREVIEW_TIME), flag(SKIP_PREVIEW);
     /// start a restore or an instant recovery
-    start: POST "/restores" (RestoreRequest) -> JobAnswer, RestoreOperator, waits(MAX_PREVIEW_TIME),
+    start: POST "/restores" (RestoreRequest) -> JobAnswer, RestoreOperator, confirms,
+        waits(MAX_PREVIEW_TIME),
         example(r#"{"vm": "web", "name": "web-copy", "disconnect": true}"#);
+    /// what the restore of one disk would do; changes nothing
+    plan_disk: POST "/restores/disk/plan" (DiskRestoreRequest) -> DiskRestorePlanAnswer,
+        RestoreOperator, unaudited, idempotent, previews, waits(MAX_PREVIEW_TIME);
     /// restore one disk onto a host, and attach it to a VM
-    start_disk: POST "/restores/disk" (DiskRestoreRequest) -> JobAnswer, RestoreOperator,
+    start_disk: POST "/restores/disk" (DiskRestoreRequest) -> JobAnswer, RestoreOperator, confirms,
         waits(MAX_PREVIEW_TIME), example(r#"{"vm": "web", "disk": "2", "attach_to": "web"}"#);
     /// what restores of many VMs would do; changes nothing
     plan_bulk: POST "/restores/bulk/plan" (BulkRestoreRequest) -> BulkRestorePlanAnswer,
-        RestoreOperator, unaudited, unscoped, idempotent, waits(MAX_PLAN_TIME), flag(SKIP_PREVIEW);
+        RestoreOperator, unaudited, unscoped, idempotent, previews, waits(MAX_PLAN_TIME),
+        flag(SKIP_PREVIEW);
     /// the recovery point of each of these VMs, chosen as a restore does; ignores `options`
     choose_points: POST "/restores/bulk/points" (BulkRestoreRequest) -> BulkRestorePlanAnswer,
         RestoreOperator, unaudited, unscoped, idempotent;
     /// start restores or test restores of many VMs; repeating it finishes an interrupted call
     start_bulk: POST "/restores/bulk" (BulkRestoreRequest) -> StartedRestores, RestoreOperator,
-        unscoped, waits(MAX_PREVIEW_TIME),
+        unscoped, confirms, waits(MAX_PREVIEW_TIME),
         example(r#"{"group": "nightly", "test": true}"#);
     /// report that `outrider restore --wait` has succeeded, so that repeating it is a new restore
     confirm_bulk: POST "/restores/bulk/confirm" (ConfirmedRestores) -> Empty, RestoreOperator,
@@ -402,4 +407,22 @@ pub struct DiskRestoreRequest {
     /// Write an encrypted disk in the clear.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub decrypt: bool,
+}
+
+/// What the restore of one disk would do. It replaces nothing, and starts or stops no VM.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct DiskRestorePlan {
+    pub point: RecoveryPoint,
+    /// The disk's number in the point, from 1.
+    pub disk: usize,
+    pub host: String,
+    /// It gets a new folder with the disk.
+    pub folder: String,
+    /// Name of the VM that gets the disk. Empty: only its file is written.
+    pub attach_to: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct DiskRestorePlanAnswer {
+    pub plan: DiskRestorePlan,
 }

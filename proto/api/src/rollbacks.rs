@@ -16,16 +16,17 @@ calls! {
 
     /// what a rollback would read and write, and how long its VM would be off; changes nothing
     plan: POST "/rollbacks/plan" (RollbackRequest) -> RestorePlanAnswer, RestoreOperator, unaudited,
-        idempotent, waits(MAX_PREVIEW_TIME), flag(SKIP_PREVIEW);
+        idempotent, previews, waits(MAX_PREVIEW_TIME), flag(SKIP_PREVIEW);
     /// put the disks of an existing VM back to a recovery point
-    start: POST "/rollbacks" (RollbackRequest) -> JobAnswer, RestoreOperator,
+    start: POST "/rollbacks" (RollbackRequest) -> JobAnswer, RestoreOperator, confirms,
         waits(MAX_PREVIEW_TIME), example(r#"{"vm": "web", "power_on": true}"#);
     /// what rollbacks of many VMs would do; changes nothing
     plan_bulk: POST "/rollbacks/bulk/plan" (BulkRollbackRequest) -> BulkRestorePlanAnswer,
-        RestoreOperator, unaudited, unscoped, idempotent, waits(MAX_PLAN_TIME), flag(SKIP_PREVIEW);
+        RestoreOperator, unaudited, unscoped, idempotent, previews, waits(MAX_PLAN_TIME),
+        flag(SKIP_PREVIEW);
     /// roll many VMs back; repeating it finishes an interrupted call
     start_bulk: POST "/rollbacks/bulk" (BulkRollbackRequest) -> StartedRestores, RestoreOperator,
-        unscoped, waits(MAX_PREVIEW_TIME),
+        unscoped, confirms, waits(MAX_PREVIEW_TIME),
         example(r#"{"group": "nightly", "before_change": true}"#);
 }
 

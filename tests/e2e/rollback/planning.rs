@@ -45,7 +45,9 @@ async fn a_plan_has_bytes_and_downtime_and_a_refusal_names_the_way_out() {
     assert!((2 * MIB..8 * MIB).contains(&write_bytes), "{outline}");
     assert!(outline["estimate"]["downtime_ms"].as_u64() > Some(0), "{outline}");
     assert_eq!(outline["guid"], fabric.seen("web").await.id.to_string());
-    assert!(cli(&fabric, &command).stdout.contains("the VM is off for about"));
+    assert!(cli(&fabric, &command).stdout.contains("this takes about"), "the VM stays off");
+    let with_start = [&command[..], &["--power-on"]].concat();
+    assert!(cli(&fabric, &with_start).stdout.contains("the VM is off for about"));
 
     fabric.lab.delete_vm("web").await.expect("deleted");
     eventually("the VM is gone", async || match cli(&fabric, &command) {

@@ -20,6 +20,13 @@ async fn start(call: Call, request: api::RestoreRequest) -> ApiResult<api::JobAn
     Ok(call.operator().restore(request).await?)
 }
 
+async fn plan_disk(
+    call: Call,
+    request: api::DiskRestoreRequest,
+) -> ApiResult<api::DiskRestorePlanAnswer> {
+    Ok(call.operator().plan_disk_restore(request).await?)
+}
+
 async fn start_disk(call: Call, request: api::DiskRestoreRequest) -> ApiResult<api::JobAnswer> {
     Ok(call.operator().restore_disk(request).await?)
 }

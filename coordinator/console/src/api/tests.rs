@@ -40,10 +40,12 @@ fn user(role: UserRole) -> Caller {
 fn each_role_below_admin_may_make_these_changes_and_no_others() {
     let own = "DELETE /second-factor, DELETE /session, POST /failures/seen, POST /password, POST /retention/preview, POST /second-factor";
     let restores = "DELETE /orphans/kept-disks/{job}, \
-                    POST /files/restore, POST /jobs/{job}/discard, POST /restores, POST /restores/bulk, \
+                    POST /files/restore, POST /files/restore/plan, \
+                    POST /jobs/{job}/discard, POST /restores, POST /restores/bulk, \
                     POST /restores/bulk/confirm, POST /restores/bulk/plan, \
                     POST /restores/bulk/points, \
-                    POST /restores/disk, POST /restores/plan, POST /rollbacks, \
+                    POST /restores/disk, POST /restores/disk/plan, \
+                    POST /restores/plan, POST /rollbacks, \
                     POST /rollbacks/bulk, POST /rollbacks/bulk/plan, POST /rollbacks/plan, \
                     POST /standbys/operations, \
                     POST /standbys/plan, POST /targets/{target}/retrieve, POST /vms/{vm}/start";

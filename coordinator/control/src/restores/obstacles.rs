@@ -53,6 +53,11 @@ pub enum PlanRefusal {
          obstacle: {obstacle}"
     )]
     KeepsBackup { vm: String, obstacle: String },
+    #[error(
+        "another restore is creating a VM named {name:?} on host {host}: choose another name with \
+         --name"
+    )]
+    NameUnderWay { name: String, host: String },
     /// The text names the command that restores the point's data without a VM.
     #[error("{explanation}")]
     NoVmInPoint { explanation: String },
@@ -127,6 +132,11 @@ impl<'a> Planner<'a> {
         if let Err(refusal) = check_host_suits(state, intent, restore) {
             findings.refuse(refusal);
         }
+        if let Some(host) = self.host_that_gets_namesake(intent, restore) {
+            let name = restore.name.clone();
+            findings.refuse(PlanRefusal::NameUnderWay { name, host: host.to_owned() });
+        }
+
         let obstacles = [
             self.name_obstacle(intent, restore).or_else(|| self.sibling_obstacle(intent, restore)),
             self.claims.obstacle(intent, restore),
@@ -137,6 +147,19 @@ impl<'a> Planner<'a> {
             conversion_obstacle(state, intent, &restore.host),
         ];
         findings.obstacles.extend(obstacles.into_iter().flatten());
+    }
+
+    /// No inventory has the VM of an unfinished restore. A lost VM may have had a namesake on
+    /// another host, but a copy gets none in its cluster.
+    fn host_that_gets_namesake(&self, intent: &RestoreIntent, restore: &Restore) -> Option<&str> {
+        let realm_of = |host: &str| self.inputs.state.hosts.get(host).map(|host| &host.realm);
+        let mut hosts = self.names_under_way.get(restore.name.as_str())?.iter().copied();
+
+        match intent.purpose {
+            RestorePurpose::Copy => hosts.find(|host| realm_of(host) == realm_of(&restore.host)),
+            RestorePurpose::Recover => hosts.find(|host| *host == restore.host),
+            RestorePurpose::Replace(_) | RestorePurpose::Test => None,
+        }
     }
 
     /// The VM on the restore's host that has its name or its GUID.

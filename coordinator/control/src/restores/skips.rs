@@ -30,6 +30,9 @@ use crate::protection::flaws::way_back;
 
 /// After this time, a request to replace VMs is a new one, even if an earlier one never finished.
 pub(super) const RESUME_WINDOW_MS: u64 = 12 * 3_600_000;
+/// A job's end waits for the inventory, but not for long. After this time, a restored VM that is
+/// not listed has been deleted or forgotten.
+pub(super) const LISTING_DELAY_MS: u64 = 10_000;
 /// Each job of a run stores the digest, and few runs are compared.
 const DIGEST_BYTES: usize = 8;
 
@@ -345,10 +348,17 @@ impl<'a> EarlierJobs<'a> {
             return None;
         }
 
+        // With --overwrite, a request for a copy would aim at the original.
+        let way_to_repeat = if intent.purpose == RestorePurpose::Copy {
+            "another --name"
+        } else {
+            "--overwrite --again"
+        };
+
         if let Some(difference) = unmet_option(self.inputs.state, intent, job, restore) {
             let reason = format!(
                 "job {} has restored it already, but {difference}: change that in the \
-                 hypervisor, or restore this VM with --overwrite --again",
+                 hypervisor, or restore this VM with {way_to_repeat}",
                 job.id
             );
             return Some(Skip::new(Step::Blocked, &restore.host, reason));
@@ -377,7 +387,8 @@ impl<'a> EarlierJobs<'a> {
             return Some(Skip::new(Step::Blocked, &restore.host, reason));
         }
 
-        let reason = "it was restored already from this point; --overwrite --again does it again";
+        let reason =
+            format!("it was restored already from this point; {way_to_repeat} does it again");
         let step = Step::There(Some(job.id));
         Some(Skip::new(step, &restore.host, reason))
     }
@@ -436,9 +447,11 @@ impl<'a> EarlierJobs<'a> {
         let state = self.inputs.state;
         let Some(restored_vm) = &job.restored_vm else { return false };
 
-        // A VM that was restored a moment ago is not in its host's inventory yet.
         let vm = state.vms.get(state.listed_instance(restored_vm));
-        let exists = vm.is_none_or(|vm| vm.gone_since_ms.is_none() || state.is_off(vm));
+        let exists = match vm {
+            Some(vm) => vm.gone_since_ms.is_none() || state.is_off(vm),
+            None => self.age_ms(job) < LISTING_DELAY_MS,
+        };
         let host = vm.and_then(|vm| vm.host.as_ref()).unwrap_or(&restore.host);
         let is_renamed_copy =
             intent.purpose == RestorePurpose::Copy && vm.is_some_and(|vm| vm.name != intent.name);
@@ -476,11 +489,14 @@ impl<'a> EarlierJobs<'a> {
     }
 
     fn is_recent(&self, job: &Job) -> bool {
+        self.age_ms(job) < RESUME_WINDOW_MS
+    }
+
+    /// The time since the job's end.
+    fn age_ms(&self, job: &Job) -> u64 {
         match job.stage {
-            JobStage::Ended { at_ms, .. } => {
-                self.inputs.now_ms.saturating_sub(at_ms) < RESUME_WINDOW_MS
-            }
-            JobStage::Pending { .. } | JobStage::Leased(_) => true,
+            JobStage::Ended { at_ms, .. } => self.inputs.now_ms.saturating_sub(at_ms),
+            JobStage::Pending { .. } | JobStage::Leased(_) => 0,
         }
     }
 

@@ -145,7 +145,7 @@ impl<'a> Volumes<'a> {
                 (self.check(host, &disks).is_ok(), volume.map_or(0, VolumeSpace::available_bytes))
             }
         };
-        (may_fit, available_bytes / (restores + 1), Reverse(restores))
+        (may_fit, rounded(available_bytes) / (restores + 1), Reverse(restores))
     }
 
     /// Records the place of each disk in `restore`, and what speaks against it in `vm`.
@@ -501,6 +501,14 @@ pub fn place_single_disk(
 
     record_places(restore, &place);
     DiskSpace::Granted
+}
+
+/// Drops less than 1%, so that a few writes between a plan and its start do not change the host.
+fn rounded(bytes: u64) -> u64 {
+    const KEPT_BITS: u32 = 8;
+    let dropped_bits = (u64::BITS - bytes.leading_zeros()).saturating_sub(KEPT_BITS);
+
+    bytes >> dropped_bits << dropped_bits
 }
 
 fn fit(disks: &[rpc::DiskPlace], volumes: &[VolumeSpace]) -> bool {

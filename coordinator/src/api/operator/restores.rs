@@ -2,10 +2,12 @@
 //!
 //! A call for one VM and a call for many differ only in the shape of their answers. Both take the
 //! same way: `request` resolves the names into intents, `planning` asks the hosts and runs the
-//! planner of [`outrider_control::restores`], and `answers` describes the plan.
+//! planner of [`outrider_control::restores`], `answers` describes the plan, and `decision` binds
+//! its confirmation to it.
 
 mod answers;
 mod cancel;
+mod decision;
 mod disk;
 mod files;
 mod namesakes;
@@ -30,6 +32,7 @@ use tonic::Status;
 
 pub(super) use self::cancel::{is_undone, may_cancel};
 pub use self::files::FileDestination;
+use self::planning::PlanUse;
 use self::preview::{preview_deadline, time_for_many};
 use self::request::RestoreCall;
 use super::OperatorService;
@@ -113,7 +116,7 @@ impl OperatorService {
         skip_preview: bool,
     ) -> Result<api::RestorePlanAnswer, Status> {
         let deadline = preview_deadline();
-        let planned = self.plan(call, deadline).await?;
+        let planned = self.plan(call, PlanUse::Preview, deadline).await?;
         let vm = planned.only_vm()?;
         if let (None, Some(refusal)) = (&vm.restore, &vm.findings.refusal) {
             return Err(refused(refusal));
@@ -121,6 +124,7 @@ impl OperatorService {
 
         let mut row =
             self.read(|state| answers::row(state, vm, planned.request.remarks_on(&vm.intent)));
+        decision::of_one_vm(vm, &row)?;
         if !skip_preview {
             self.add_previews(vec![(vm, &mut row)], planned.number, deadline).await;
         }
@@ -131,10 +135,11 @@ impl OperatorService {
     /// there before it has changed anything.
     async fn start_one(&self, call: RestoreCall) -> Result<api::JobAnswer, Status> {
         let deadline = preview_deadline();
-        let planned = self.plan(call, deadline).await?;
+        let planned = self.plan(call, PlanUse::Start, deadline).await?;
         let vm = planned.only_vm()?;
 
         let mut rows = self.rows(&planned);
+        decision::of_one_vm(vm, &rows[0])?;
         self.check_before_cancelling(&planned, &mut rows, deadline).await;
         if let Some(obstacle) = rows.iter().flat_map(|row| &row.obstacles).next()
             && vm.cancels_backup
@@ -152,7 +157,7 @@ impl OperatorService {
         skip_preview: bool,
     ) -> Result<api::BulkRestorePlanAnswer, Status> {
         let deadline = preview_deadline();
-        let planned = self.plan(call, deadline).await?;
+        let planned = self.plan(call, PlanUse::Preview, deadline).await?;
 
         let mut rows = self.rows(&planned);
         if !skip_preview {
@@ -160,16 +165,19 @@ impl OperatorService {
             let vms = planned.plan.vms.iter().zip(&mut rows).collect();
             self.add_previews(vms, planned.number, deadline).await;
         }
+
+        decision::preview_many(&planned.plan.vms, &rows)?;
         Ok(api::BulkRestorePlanAnswer { plan: answers::of_many_vms(planned, rows) })
     }
 
     /// A VM with an obstacle gets no job, and does not keep the others from being restored.
     async fn start_many(&self, call: RestoreCall) -> Result<api::StartedRestores, Status> {
         let deadline = preview_deadline();
-        let planned = self.plan(call, deadline).await?;
+        let planned = self.plan(call, PlanUse::Start, deadline).await?;
         let mut run = planned.plan.resumed_run;
 
         let mut rows = self.rows(&planned);
+        decision::confirm_many(&planned.plan.vms, &mut rows)?;
         self.check_before_cancelling(&planned, &mut rows, deadline).await;
 
         for (vm, row) in planned.plan.vms.iter().zip(&mut rows) {
@@ -280,7 +288,9 @@ fn refused(refusal: &PlanRefusal) -> Status {
 
     match refusal {
         PlanRefusal::NoHost { .. } => status(&error_code::UNKNOWN_HOST, message),
-        PlanRefusal::KeepsBackup { .. } => status(&error_code::BUSY, message),
+        PlanRefusal::KeepsBackup { .. } | PlanRefusal::NameUnderWay { .. } => {
+            status(&error_code::BUSY, message)
+        }
         PlanRefusal::ReplacesElsewhere { .. } => Status::invalid_argument(message),
         PlanRefusal::CannotKeepGuid { .. }
         | PlanRefusal::MayStillRun { .. }

@@ -59,7 +59,8 @@ fn rollback_lines(outline: &api::RestoreOutline) -> Vec<(&'static str, String)> 
         ("stores", stored_state(outline)),
         ("power", power.to_owned()),
     ];
-    lines.extend(outline.estimate.map(|estimate| ("expected", rollback_work(estimate))));
+    let work = outline.estimate.map(|estimate| rollback_work(estimate, outline.starts));
+    lines.extend(work.map(|work| ("expected", work)));
     lines
 }
 
@@ -81,11 +82,13 @@ fn stored_state(outline: &api::RestoreOutline) -> String {
     )
 }
 
-/// What a rollback reads and writes, and its downtime.
-fn rollback_work(estimate: api::RollbackEstimate) -> String {
+/// What a rollback reads and writes, and how long that takes.
+fn rollback_work(estimate: api::RollbackEstimate, starts: bool) -> String {
+    let time = if starts { "the VM is off for" } else { "this takes" };
+
     format!(
-        "reads about {}, writes about {} plus what has changed since the last backup; the VM is \
-         off for about {}",
+        "reads about {}, writes about {} plus what has changed since the last backup; {time} \
+         about {}",
         bytes(estimate.read_bytes),
         bytes(estimate.write_bytes),
         millis(estimate.downtime_ms)

@@ -50,6 +50,19 @@ fn a_vm_that_was_lost_right_after_a_move_comes_back_once() {
 }
 
 #[test]
+fn a_copy_is_refused_the_name_that_an_unfinished_restore_of_another_vm_has_taken() {
+    let mut site = Site::new([100, 100]);
+    let (_, first_point) = site.vm(1, &["V1"]);
+    let (_, second_point) = site.vm(2, &["V1"]);
+    site.start(&site.plan(first_point, &copy_named("copy")), None);
+
+    let on_other_host = RestoreSpec { hosts: vec!["hv2".into()], ..copy_named("copy") };
+    let refusal = PlanRefusal::NameUnderWay { name: "copy".into(), host: "hv1".into() };
+    assert_eq!(site.plan(second_point, &on_other_host).findings.refusal, Some(refusal));
+    assert_eq!(site.plan(second_point, &copy_named("other")).step, Step::Restore);
+}
+
+#[test]
 fn of_two_lost_namesakes_the_one_with_the_later_point_gets_the_name() {
     let mut site = Site::new([100, 100]);
     let (first_vm, first_point) = site.vm(1, &["V1"]);

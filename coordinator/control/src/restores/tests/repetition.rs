@@ -4,7 +4,7 @@ use outrider_proto::error_code;
 use outrider_state::inventory::vms::VmReport;
 
 use super::*;
-use crate::restores::skips::RESUME_WINDOW_MS;
+use crate::restores::skips::{LISTING_DELAY_MS, RESUME_WINDOW_MS};
 
 fn group_in_place() -> RestoreSpec {
     let mut spec = RestoreSpec { selection: Selection::GroupMember, ..in_place() };
@@ -110,6 +110,22 @@ fn a_copy_in_another_folder_or_under_another_name_does_not_count_as_done() {
     assert!(site.plan(point, &elsewhere).findings.obstacles.concat().contains("another folder"));
 
     site.world.apply(Change::VmSeen(Box::new(sighting(&copy, "renamed"))));
+    assert_eq!(site.plan(point, &spec).step, Step::Restore);
+}
+
+#[test]
+fn a_copy_that_has_left_the_list_is_made_again() {
+    let mut site = Site::new([100, 100]);
+    let (_, point) = site.vm(1, &["V1"]);
+    let spec = RestoreSpec { selection: Selection::Listed, ..copy_named("vm2") };
+    let planned = site.plan(point, &spec);
+    let copy = site.world.vm(2, &planned.host);
+    let job = site.complete(&planned, None, &copy);
+
+    site.world.state.vms.remove(&copy);
+    assert_eq!(site.plan(point, &spec).step, Step::There(Some(job)), "it may not be listed yet");
+
+    site.world.now += LISTING_DELAY_MS;
     assert_eq!(site.plan(point, &spec).step, Step::Restore);
 }
 

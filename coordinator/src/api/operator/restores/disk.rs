@@ -1,4 +1,4 @@
-//! Starts the restore of one disk onto a host, where it may be attached to a VM.
+//! Plans and starts the restore of one disk onto a host, where it may be attached to a VM.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +22,9 @@ use tonic::Status;
 use super::files::own_folder;
 use super::planning::halfway_to;
 use super::preview::preview_deadline;
-use super::refused;
+use super::{decision, refused};
 use crate::access::actor;
+use crate::api::operator::points::view::recovery_point;
 use crate::api::operator::refusals::{named, no_host};
 use crate::api::operator::{OperatorService, VisibleState, names};
 use crate::leader::new_job;
@@ -34,13 +35,28 @@ struct DiskRequest {
     job: NewJob,
     restore: Restore,
     disk: DiskInfo,
+    plan: api::DiskRestorePlan,
 }
 
 impl OperatorService {
+    pub async fn plan_disk_restore(
+        &self,
+        request: api::DiskRestoreRequest,
+    ) -> Result<api::DiskRestorePlanAnswer, Status> {
+        Ok(api::DiskRestorePlanAnswer { plan: self.plan_disk(request).await?.plan })
+    }
+
     pub async fn restore_disk(
         &self,
-        mut request: api::DiskRestoreRequest,
+        request: api::DiskRestoreRequest,
     ) -> Result<api::JobAnswer, Status> {
+        let request = self.plan_disk(request).await?;
+
+        let job = NewJob { work: Work::Restore(Box::new(request.restore)), ..request.job };
+        Ok(api::JobAnswer { job: self.create(job).await? })
+    }
+
+    async fn plan_disk(&self, mut request: api::DiskRestoreRequest) -> Result<DiskRequest, Status> {
         let deadline = preview_deadline();
         bind_names(&self.visible_state(), &mut request)?;
         let mut request = self.read(|state| resolve(state, &request))?;
@@ -64,8 +80,9 @@ impl OperatorService {
         if let DiskSpace::Refused(refusal) = space {
             return Err(refused(&refusal));
         }
-        let job = NewJob { work: Work::Restore(Box::new(request.restore)), ..request.job };
-        Ok(api::JobAnswer { job: self.create(job).await? })
+
+        decision::of_disk(&request.plan, &request.restore)?;
+        Ok(request)
     }
 
     fn place_disk(
@@ -100,7 +117,8 @@ fn bind_names(visible: &VisibleState, request: &mut api::DiskRestoreRequest) -> 
 
 fn resolve(state: &State, request: &api::DiskRestoreRequest) -> Result<DiskRequest, Status> {
     let point = names::point(state, &request.point, "").map_err(named)?;
-    let disk = disk_of(point, &request.disk)?;
+    let disk_index = disk_index(point, &request.disk)?;
+    let disk = &point.disks[disk_index];
 
     let attach_to = match request.attach_to.as_str() {
         "" => None,
@@ -123,6 +141,14 @@ fn resolve(state: &State, request: &api::DiskRestoreRequest) -> Result<DiskReque
         ));
     };
 
+    let plan = api::DiskRestorePlan {
+        point: recovery_point(state, point),
+        disk: disk_index + 1,
+        host: host.clone(),
+        folder: parent.clone(),
+        attach_to: target.map(|vm| vm.name.clone()).unwrap_or_default(),
+    };
+
     let id = JobId::random();
     let name = target.map_or(&point.vm_name, |vm| &vm.name).clone();
     let mut restore = Restore {
@@ -137,23 +163,20 @@ fn resolve(state: &State, request: &api::DiskRestoreRequest) -> Result<DiskReque
     restore.options.decrypt = request.decrypt;
 
     let job = new_job(point.vm.clone(), None, |_| Work::Restore(Box::new(restore.clone())));
-    Ok(DiskRequest { job: NewJob { id, ..job }, restore, disk: disk.clone() })
+    Ok(DiskRequest { job: NewJob { id, ..job }, restore, disk: disk.clone(), plan })
 }
 
-/// The disk with this id, slot or number.
-fn disk_of<'p>(point: &'p Point, wanted: &str) -> Result<&'p DiskInfo, Status> {
+/// The position of the disk with this id, slot or number.
+fn disk_index(point: &Point, wanted: &str) -> Result<usize, Status> {
     let has_disks = point.workload_kind().supports(WorkloadAction::RestoreDisk);
     if let Some(reason) = flaws::disks_only_refusal(point).filter(|_| !has_disks) {
         return Err(Status::failed_precondition(reason));
     }
 
     let disks = point.disks.iter().map(|disk| (disk.id.clone(), disk.slot.as_str()));
-    match find_disk(disks, wanted) {
-        Ok(index) => Ok(&point.disks[index]),
-        Err(error) => {
-            Err(Status::invalid_argument(format!("in recovery point {}, {error}", point.id)))
-        }
-    }
+    find_disk(disks, wanted).map_err(|error| {
+        Status::invalid_argument(format!("in recovery point {}, {error}", point.id))
+    })
 }
 
 /// The host of the VM that gets the disk; otherwise the named host, or where the point's VM ran last.

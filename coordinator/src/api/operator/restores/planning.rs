@@ -11,6 +11,8 @@ use outrider_control::restores::{
 use outrider_control::schedule::LeaderFacts;
 use outrider_process::runtime::blocking;
 use outrider_state::State;
+use outrider_state::jobs::RestorePurpose;
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -25,11 +27,20 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// For each host. Its agent works on 16 at a time, and jobs have questions, too.
 const MAX_OPEN_QUESTIONS: usize = 12;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PlanUse {
+    Preview,
+    /// Its jobs are created before the plan is dropped.
+    Start,
+}
+
 /// A request and its plan.
 pub(super) struct Planned {
     pub(super) request: ResolvedRequest,
     pub(super) plan: RestorePlan,
     pub(super) number: PlanNumber,
+    /// Makes the next request that adds a VM wait, so that its plan sees the jobs of this one.
+    turn: Option<OwnedMutexGuard<()>>,
 }
 
 impl Planned {
@@ -43,13 +54,14 @@ impl OperatorService {
     pub(super) async fn plan(
         &self,
         call: RestoreCall,
+        plan_use: PlanUse,
         deadline: Instant,
     ) -> Result<Planned, Status> {
         let call = Arc::new(call);
         let number = self.leader.begin_plan();
         let mut facts = HostFacts::default();
         if matches!(*call, RestoreCall::Lookup(_)) {
-            return self.plan_with(call, facts, number).await;
+            return self.plan_with(call, plan_use, facts, number).await;
         }
 
         let request = call.clone();
@@ -61,22 +73,29 @@ impl OperatorService {
         number.mark(&mut questions);
         facts.rooms = self.leader.free_space(questions, halfway_to(deadline)).await;
 
-        let draft = self.plan_with(call.clone(), facts.clone(), number).await?;
+        let mut draft = self.plan_with(call.clone(), plan_use, facts.clone(), number).await?;
         if draft.plan.vms.iter().all(|vm| vm.question.is_none()) {
             return Ok(draft);
         }
 
+        // No other request waits for these hosts.
+        drop(draft.turn.take());
         self.ask_about_points(&draft, &mut facts, halfway_to(deadline)).await;
-        self.plan_with(call, facts, number).await
+        self.plan_with(call, plan_use, facts, number).await
     }
 
     /// The request is resolved again, because a VM may have returned while the hosts were asked.
     async fn plan_with(
         &self,
         call: Arc<RestoreCall>,
+        plan_use: PlanUse,
         facts: HostFacts,
         number: PlanNumber,
     ) -> Result<Planned, Status> {
+        let turn = match plan_use {
+            PlanUse::Preview => None,
+            PlanUse::Start => Some(Arc::clone(&self.leader.starting_restores).lock_owned().await),
+        };
         let scope = actor::scope();
         let now_ms = self.leader.member().clock().unix_millis();
 
@@ -84,7 +103,11 @@ impl OperatorService {
             let request = call.resolve(state, live, now_ms)?;
             let inputs = PlanInputs { state, live, facts: &facts, scope: &scope.0, now_ms };
             let plan = restores::plan(inputs, &request.intents, request.unresolved.len());
-            Ok(Planned { request, plan, number })
+
+            // The state itself refuses a second job that replaces a VM.
+            let replaces = |vm: &PlannedVm| matches!(vm.intent.purpose, RestorePurpose::Replace(_));
+            let turn = turn.filter(|_| !plan.vms.iter().all(replaces));
+            Ok(Planned { request, plan, number, turn })
         })
         .await
     }

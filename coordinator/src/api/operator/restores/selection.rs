@@ -199,7 +199,8 @@ fn select_point<'s>(
         }
     } else {
         let point = names::point(state, &selected.wanted.point_id, &selected.wanted.vm);
-        selected.vm = point.as_ref().ok().map(|point| point.vm.clone());
+        let named_vm = || names::vm_to_restore(state, &selected.wanted.vm).ok();
+        selected.vm = point.as_ref().ok().map(|point| point.vm.clone()).or_else(named_vm);
         selected.point = point.map_err(|error| error.to_string());
     }
 
