@@ -86,9 +86,7 @@ async fn recovery_points_are_verified_held_locked_deleted_and_undeleted() {
     browser.fill("why", "audit 2027").await;
     browser.press("Hold").await;
     browser.shows("On hold").await;
-    // The refusal stays in the dialog.
-    browser.press("Delete").await;
-    browser.fill("confirm", "web").await;
+    // The dialog begins with the refusal.
     browser.press("Delete").await;
     browser.click("//dialog//*[@role='alert']").await;
     browser.press("Cancel").await;
@@ -113,7 +111,7 @@ async fn recovery_points_are_verified_held_locked_deleted_and_undeleted() {
     fabric.operator.point("web", &older.point_id).await;
 
     browser.press("Test now").await;
-    browser.press("Start the test").await;
+    browser.click("//button[.='Start the test' and not(@disabled)]").await;
     browser.shows("has booted").await;
     browser.press("web").await;
     browser.shows("Passed").await;
@@ -159,7 +157,7 @@ async fn a_lost_vm_comes_back_as_it_was_and_others_as_copies_disks_and_instantly
     }
 
     browser.visit("restore/web/disk");
-    browser.press("Restore the disk").await;
+    browser.click("//button[.='Restore the disk' and not(@disabled)]").await;
     browser.shows("completed").await;
     assert_eq!(fabric.seen("web").await.disks.len(), 2);
 

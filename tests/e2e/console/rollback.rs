@@ -30,7 +30,11 @@ async fn the_restore_page_offers_a_rollback_whose_plan_comes_before_its_start() 
     picture(&browser, "rollback-offer");
 
     browser.press("Roll back").await;
+    let plan = browser.shows("The VM stays off afterwards").await;
+    assert!(plan.contains("on alpha") && !plan.contains("is off for about"), "{plan}");
+    browser.click("//dialog//input[@name='start']").await;
     browser.shows("The VM is off for about").await;
+    browser.click("//dialog//input[@name='start']").await;
     browser.click("//dialog//input[@name='discard-present']").await;
     browser.shows("after the recovery point is lost").await;
     browser.click("//dialog//input[@name='discard-present']").await;

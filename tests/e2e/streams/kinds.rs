@@ -108,7 +108,7 @@ async fn the_console_offers_each_kind_only_its_own_actions() {
     let download = "return fetch(document.querySelector('a[download]').href).then(r => r.text())";
     assert_eq!(browser.script(download), Ok(json!("rows\n")));
     browser.press("Test now").await;
-    browser.click("//dialog//button[@type='submit']").await;
+    browser.click("//dialog//button[@type='submit' and not(@disabled)]").await;
     browser.shows("data was read and checked").await;
 
     browser.visit(&format!("hosts/{GUEST}"));

@@ -28,7 +28,8 @@ export function restoreOutline(/** @type {Api.RestoreOutline} */ outline) {
 function rollbackOutline(/** @type {Api.RestoreOutline} */ outline) {
   const { estimate, quick } = outline;
   const lines = [
-    estimate && t("rollback.estimate", { read: bytes(estimate.read_bytes), written: bytes(estimate.write_bytes), time: duration(estimate.downtime_ms) }),
+    estimate && t("rollback.estimate", { read: bytes(estimate.read_bytes), written: bytes(estimate.write_bytes) }),
+    estimate && t(outline.starts ? "rollback.downtime" : "rollback.duration", { time: duration(estimate.downtime_ms) }),
     quick ? t("rollback.comparesTracked") : t("rollback.comparesAll"),
     storedState(outline),
   ];

@@ -18,12 +18,18 @@ export function riskChoices() {
     labels,
     /** The fields of the request. */
     accepted: () => Object.fromEntries(boxes.filter((box) => box.checked).map((box) => [box.value, true])),
-    offer(/** @type {string[]} */ riskOptions = []) {
+    offer(/** @type {(Api.RestorePlan | Api.PlannedRestore)[]} */ plans) {
       for (const [index, box] of boxes.entries()) {
-        labels[index].hidden = !box.checked && !riskOptions.includes(box.value);
+        labels[index].hidden = !box.checked && !plans.some((plan) => namesOption(plan, box.value));
       }
     },
   };
+}
+
+/** The remark on a VM that was restored already names an option, too. */
+function namesOption(/** @type {Api.RestorePlan | Api.PlannedRestore} */ plan, name) {
+  const texts = [...plan.obstacles, ...plan.remarks];
+  return plan.risk_options.includes(name) || texts.some((text) => text.includes(`--${name}`));
 }
 
 /** The box that skips the way back. It excludes `keep`, the box that holds the way back. */

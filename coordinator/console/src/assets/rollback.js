@@ -3,11 +3,13 @@
 import { ask } from "./api.js";
 import { confirm } from "./dialog.js";
 import { fill, h } from "./dom.js";
-import { latest } from "./form.js";
 import { jobPage } from "./job-parts.js";
-import { failure, field, folded, option, pointSelect, problem, prose } from "./parts.js";
-import { obstacles, restoreEffects, restoreOutline } from "./restore-effects.js";
+import { livePlan } from "./live-plan.js";
+import { failure, field, folded, option } from "./parts.js";
+import { pointSelect, withAllPoints } from "./point-parts.js";
+import { planOfOne } from "./restore-plan.js";
 import { discardChoice, pointDoubt, riskChoices } from "./restore-risks.js";
+import { address } from "./routes.js";
 import { t } from "./texts.js";
 import "./texts/restore.js";
 
@@ -15,14 +17,14 @@ const BOOT_CHECK_SECONDS = 300;
 
 /** `pointId`: without it, the point before an unusual change is chosen, or else the newest good one. */
 export async function rollBack(wanted, pointId = null) {
-  const details = await ask("GET", `/vms/${encodeURIComponent(wanted)}`);
+  const details = await withAllPoints(await ask("GET", `/vms/${encodeURIComponent(wanted)}`));
   const { vm, points } = details;
   if (points.length === 0) throw new Error(t("noPoints"));
   const name = vm?.name ?? points[0].vm_name;
 
   const point = pointSelect(
     [...points, ...(details.ways_back ?? [])],
-    pointId ?? details.safer_point_id ?? details.latest_point_id,
+    pointId || (details.safer_point_id ?? details.latest_point_id),
   );
   const [start, keep, quick, boot] = ["start", "keep", "quick", "boot"].map((key) =>
     h("input", {
@@ -33,7 +35,7 @@ export async function rollBack(wanted, pointId = null) {
   );
   const risks = riskChoices();
   const discard = discardChoice(keep);
-  const request = () => ({
+  const read = () => ({
     point_id: point.value,
     power_on: start.checked,
     keep_replaced: keep.checked,
@@ -44,26 +46,24 @@ export async function rollBack(wanted, pointId = null) {
   });
 
   const plan = h("div", { "aria-live": "polite" });
-  let isBlocked = true;
-  const replan = latest(
-    () =>
-      ask("POST", "/rollbacks/plan", request()).then(
-        (answer) => answer.plan,
-        (error) => ({ error }),
-      ),
-    (found) => {
-      isBlocked = Boolean(found.error) || found.obstacles.length > 0;
-      risks.offer(found.risk_options);
-      fill(plan, found.error ? failure(found.error) : planned(found));
+  const live = livePlan({
+    read,
+    async preview(request) {
+      if (!request.point_id) throw new Error(t("restore.choosePoint"));
+      return ask("POST", "/rollbacks/plan", request);
+    },
+    show({ answer, error }) {
+      risks.offer(answer ? [answer.plan] : []);
+      fill(plan, answer ? planned(answer.plan) : failure(error));
+      // Some obstacles advise a restore instead.
+      const restorePage = address("restore", { vm: wanted, point: point.value });
+      if (point.value && isBlocked()) plan.append(h("a", { href: restorePage }, t("restore")));
       plan.dispatchEvent(new Event("input", { bubbles: true }));
     },
-  );
-  // What is started must be what the plan shows.
-  const changed = () => {
-    isBlocked = true;
-    replan();
-  };
-  replan();
+  });
+  const isBlocked = () => live.answer()?.plan.obstacles.length !== 0;
+  const roll = (request, answer) => ask("POST", "/rollbacks", request, answer);
+  live.replan();
 
   const advanced = folded(
     t("advanced"),
@@ -72,7 +72,7 @@ export async function rollBack(wanted, pointId = null) {
   );
   const choices = h(
     "div",
-    { class: "more", oninput: changed },
+    { class: "more", oninput: () => live.replan() },
     field(t("pointToUse"), point),
     option(start, t("powerOn")),
     option(keep, t("rollback.keep"), t("rollback.keepHint")),
@@ -87,23 +87,11 @@ export async function rollBack(wanted, pointId = null) {
     name,
     yes: t("rollBack"),
     wide: true,
-    isBlocked: () => isBlocked,
-    submit: async () => (location.hash = jobPage((await ask("POST", "/rollbacks", request())).job)),
+    isBlocked,
+    submit: async () => (location.hash = jobPage((await live.confirm(roll)).job)),
   });
 }
 
 function planned(/** @type {Api.RestorePlan} */ plan) {
-  const remarks = plan.remarks.filter((remark) => !plan.warnings.includes(remark) && remark !== plan.unchecked);
-  return [
-    obstacles(plan),
-    [plan.unchecked, ...plan.warnings].filter(Boolean).map((what) => problem({ level: "warn", what })),
-    restoreOutline(plan.outline),
-    remarks.length > 0 &&
-      h(
-        "ul",
-        null,
-        remarks.map((text) => h("li", null, prose(text))),
-      ),
-    restoreEffects(plan.effects),
-  ];
+  return planOfOne(plan, [t("rollback.plan", { vm: plan.name, host: plan.host })]);
 }

@@ -5,6 +5,7 @@ import { fill, h } from "./dom.js";
 import { compareNames } from "./format.js";
 import { badge, failure, option } from "./parts.js";
 import { t } from "./texts.js";
+import "./texts/selection.js";
 import "./texts/vm-tree.js";
 
 /** With no more VMs than this, all hosts are unfolded at first. */
@@ -96,9 +97,9 @@ export function vmTree(/** @type {Api.Host[]} */ hosts, ticked, { remark, lost =
   const matches = h("ul", { hidden: true });
   const find = async () => {
     const search = box.value.trim();
-    const { vms } = search ? await ask("GET", `/vms${toQuery({ kind, search, limit: MAX_MATCHES })}`) : { vms: [] };
+    const { vms, total } = search ? await ask("GET", `/vms${toQuery({ kind, search, limit: MAX_MATCHES })}`) : { vms: [], total: 0 };
     if (search !== box.value.trim()) return;
-    fill(matches, vms.length > 0 ? vms.map(leaf) : h("li", { class: "quiet" }, t("noRows")));
+    fill(matches, vms.length > 0 ? vms.map(leaf) : h("li", { class: "quiet" }, t("noRows")), total > vms.length && h("li", { class: "quiet" }, t("andMore", { n: total - vms.length })));
     [tree.hidden, matches.hidden] = [Boolean(search), !search];
   };
   let typing;
@@ -110,5 +111,5 @@ export function vmTree(/** @type {Api.Host[]} */ hosts, ticked, { remark, lost =
   const box = h("input", { type: "search", name: "tree-search", placeholder: t("search"), "aria-label": t("search"), oninput: typed, onkeydown: (event) => event.key !== "Enter" });
   const element = h("div", null, h("div", { class: "spread" }, box, count), h("div", { class: "tree" }, tree, matches), trouble);
   update();
-  return element;
+  return Object.assign(element, { update });
 }

@@ -1,152 +1,243 @@
 // Restores of several VMs at once. The plan shows for each where it goes, and what is in its way.
 
 import { ask } from "../api.js";
-import { confirm } from "../dialog.js";
+import { confirm, dialog } from "../dialog.js";
 import { fill, h } from "../dom.js";
-import { latest } from "../form.js";
-import { bytes, moment, relative } from "../format.js";
-import { badge, failure, field, folded, may, option, pageTitle, problem, runsVms, say } from "../parts.js";
-import { definePage } from "../routes.js";
-import { obstacles, restoreEffects, restoreOutline } from "../restore-effects.js";
-import { discardChoice, riskChoices } from "../restore-risks.js";
+import { groupPath } from "../group-path.js";
+import { day, relative } from "../format.js";
+import { livePlan } from "../live-plan.js";
+import { action, badge, failure, field, folded, option, pageTitle, prose, say } from "../parts.js";
+import { pointSelect, withAllPoints } from "../point-parts.js";
+import { TYPING_PAUSE_MS, hostNames, input, placementChoices, planCard } from "../restore-form.js";
+import { planOfMany, rowSummary } from "../restore-plan.js";
+import { discardChoice, pointDoubt, riskChoices } from "../restore-risks.js";
+import { address, currentRoute, definePage, remember } from "../routes.js";
 import { t, word } from "../texts.js";
 import "../texts/restore.js";
 import { vmTree } from "../vm-tree.js";
 
-const TYPING_PAUSE_MS = 300;
 const MAX_LISTED = 100;
-const MODES = ["lost", "copy", "replace"];
+const MAX_NAMED = 8;
+const PLACES = ["lost", "copy", "replace"];
+
+/** @typedef {(typeof import("../parameters.js").PARAMETERS)["restoreMany"]} ManyParameters */
 
 export const restoreMany = definePage("restoreMany", {
   async load({ group: wanted, vm: chosen }) {
-    const group = wanted && (await ask("GET", `/groups/${encodeURIComponent(wanted)}`)).group;
+    const group = wanted && (await ask("GET", await groupPath(wanted))).group;
     return { ...(await ask("GET", "/hosts")), first: group ? group.workloads : chosen };
   },
-  render({ hosts, first }) {
+  render({ hosts, first }, parameters) {
     const title = pageTitle(t("restoreMany"));
-    if (!may("restore-operator")) return [title, h("p", null, t("notAllowed"))];
-    const ticked = new Set(first);
-    const tree = vmTree(hosts.filter((host) => host.hypervisor !== "none"), ticked, { lost: true, remark });
-    const modes = MODES.map((value) => h("input", { type: "radio", name: "place", value, checked: value === "lost" }));
-    const mode = () => modes.find((radio) => radio.checked).value;
-    const before = h("input", { type: "datetime-local", name: "before" });
-    const beforeChange = h("input", { type: "checkbox", name: "before_change" });
-    const start = h("input", { type: "checkbox", name: "start", "data-option": "power-on" });
-    const copyNames = h("input", { name: "name", required: true, autocomplete: "off", value: t("copyOf", { vm: "*" }) });
-    const namesField = field(t("restore.copyNames"), copyNames);
-    const targets = hosts.filter(runsVms).map((host) => h("input", { type: "checkbox", name: "host", value: host.name }));
-    const [folder, network] = ["folder", "switch"].map((name) => h("input", { name, autocomplete: "off", "data-option": name === "folder" && "to" }));
-    const button = h("button", { type: "submit", disabled: true });
-    const [plan, refused] = [h("div", { "aria-live": "polite" }), h("div", { class: "refused" })];
-    const risks = riskChoices();
-    const discard = discardChoice();
-
-    const request = () => ({
-      vms: [...ticked].map((vm) => ({ vm })),
-      hosts: targets.filter((box) => box.checked).map((box) => box.value),
-      before_unix_ms: before.value ? new Date(before.value).getTime() : 0,
-      before_change: beforeChange.checked,
-      options: {
-        power_on: start.checked,
-        folder: folder.value.trim(),
-        switches: network.value.trim() ? { "*": network.value.trim() } : {},
-        ...{ lost: {}, copy: { name: copyNames.value, disconnect: true }, replace: { overwrite: true, discard: discard.box.checked } }[mode()],
-        ...risks.accepted(),
-      },
-    });
-    let due = [];
-    let blocked = [];
-    let hasDecided = false;
-    beforeChange.addEventListener("click", () => (hasDecided = true));
-    const replan = latest(
-      async () => (ticked.size > 0 ? ask("POST", "/restores/bulk/plan", request()).then((answer) => answer.plan, (error) => ({ error })) : { restores: [], volumes: [] }),
-      (found) => {
-        due = found.restores?.filter((one) => one.state === "restore") ?? [];
-        blocked = found.restores?.filter((one) => one.state === "blocked") ?? [];
-
-        // Otherwise the plan would replace the healthy VMs, and leave the encrypted ones.
-        const hasChange = blocked.some((one) => one.risk_options.includes("before_change"));
-        if (hasChange && !hasDecided && !beforeChange.checked) {
-          beforeChange.checked = true;
-          return changed();
-        }
-
-        risks.offer(found.restores?.flatMap((one) => one.risk_options));
-        fill(plan, found.error ? failure(found.error) : planned(found));
-        Object.assign(button, { disabled: due.length === 0, className: mode() === "replace" ? "danger" : "primary", textContent: t("restore.startMany", { n: due.length }) });
-      },
-    );
-    const run = async () => {
-      // A backup may have ended since the plan was shown.
-      const vms = due.map(({ vm, point }) => ({ vm, point_id: point.point_id }));
-      const { jobs, plan: done } = await ask("POST", "/restores/bulk", { ...request(), vms });
-      const leftOut = [...blocked, ...done.restores.filter((one) => one.state === "blocked")];
-      if (jobs.length === 0) return replan();
-      // The next page clears all notices first.
-      if (leftOut.length > 0) addEventListener("hashchange", () => say(badge("warn", t("restore.leftOut", { vms: leftOut.map((one) => one.vm_name).join(", ") }))), { once: true });
-      location.hash = "#/jobs";
-    };
-    const submit = (event) => {
-      event.preventDefault();
-      const replaced = due.filter((one) => one.replaces).map((one) => one.replaces);
-      if (replaced.length === 0) return run().catch((error) => fill(refused, failure(error)));
-      const names = h("p", null, replaced.slice(0, MAX_LISTED).join(", "));
-      return confirm({ title: t("restore.replaceMany", { n: replaced.length }), text: t("restore.replaceManyNote"), content: names, name: replaced[0], yes: t("startRestore"), submit: run });
-    };
-    const showNames = () => (namesField.hidden = copyNames.disabled = mode() !== "copy");
-    const changed = () => {
-      fill(refused);
-      showNames();
-      // What is started must be what the plan shows.
-      button.disabled = true;
-      replan(TYPING_PAUSE_MS);
-    };
-    const advanced = [h("fieldset", null, h("legend", null, t("restore.hosts")), h("div", { class: "chips" }, targets.map((box) => h("label", null, box, box.value)))), field(t("restore.folder"), folder), field(t("restore.switch"), network), discard.label];
-    showNames();
-    replan();
-    return [
-      title,
-      h(
-        "form",
-        { class: "two-sides", onsubmit: submit, oninput: changed },
-        h(
-          "div",
-          { class: "panel" },
-          tree,
-          h("div", { class: "choices", role: "radiogroup", "aria-label": t("where") }, modes.map((radio) => option(radio, word("many", radio.value), word("manyHint", radio.value)))),
-          namesField,
-          field(t("restore.before", { zone: Intl.DateTimeFormat().resolvedOptions().timeZone }), before),
-          option(beforeChange, t("restore.beforeChange")),
-          option(start, t("restore.startAll")),
-          folded(t("advanced"), advanced),
-        ),
-        h("section", { class: "card plan" }, h("h2", null, t("plan")), plan, risks.labels, refused, h("p", null, button)),
-      ),
-    ];
+    return [title, form(choices(hosts, first, parameters))];
   },
 });
 
-function remark(/** @type {Api.Vm} */ vm) {
-  return [vm.last_point_unix_ms ? relative(vm.last_point_unix_ms) : t("noPoints"), vm.unusual_change && [" ", badge("bad", t("condition.unusual-change"))]];
+/** The controls, the request that they make, and their part of the address. */
+function choices(/** @type {Api.Host[]} */ hosts, first, /** @type {ManyParameters} */ parameters) {
+  const ticked = new Set(first);
+  /** Ids of points by VM, as they were chosen or shown. The address has them as `VM@POINT`. */
+  const points = new Map(parameters.point.map((pair) => [pair.slice(0, pair.lastIndexOf("@")), pair.split("@").at(-1)]));
+  const tree = vmTree(hosts.filter((host) => host.hypervisor !== "none"), ticked, { lost: true, remark });
+
+  const firstPlace = PLACES.includes(parameters.place) ? parameters.place : "lost";
+  const places = PLACES.map((value) => input("radio", "place", value === "replace" && "overwrite", { value, checked: value === firstPlace }));
+  const place = () => places.find((radio) => radio.checked).value;
+  const usualNames = t("copyOf", { vm: "*" });
+  const names = input("text", "name", null, { required: true, value: parameters.name || usualNames });
+  const namesField = field(t("restore.copyNames"), names);
+
+  const before = input("datetime-local", "before", null, { step: 1, value: localTime(parameters.before) });
+  const beforeMs = () => Math.max(0, new Date(before.value).getTime() || 0);
+  const beforeChange = input("checkbox", "before_change", null, { checked: parameters.before_change === "true" });
+  let isChangeDecided = parameters.before_change !== "";
+  beforeChange.addEventListener("input", () => (isChangeDecided = true));
+  // These choose the points anew.
+  for (const control of [...places, before, beforeChange]) control.addEventListener("input", () => points.clear());
+
+  const start = input("checkbox", "start", "power-on", { checked: parameters.start });
+  const hostBox = (value) => input("checkbox", "host", null, { value, checked: parameters.host.includes(value) });
+  const hostBoxes = hostNames(hosts, parameters.host).map(hostBox);
+  const chosenHosts = () => hostBoxes.filter((box) => box.checked).map((box) => box.value);
+  const placement = placementChoices();
+  const discard = discardChoice();
+  const risks = riskChoices();
+
+  const read = () => ({
+    vms: [...ticked].map((vm) => ({ vm, point_id: points.get(vm) ?? "" })),
+    hosts: chosenHosts(),
+    before_unix_ms: beforeMs(),
+    before_change: beforeChange.checked,
+    options: {
+      power_on: start.checked,
+      ...placement.read(place() === "copy"),
+      ...(place() === "copy" && { name: names.value }),
+      ...(place() === "replace" && { overwrite: true, discard: discard.box.checked }),
+      ...risks.accepted(),
+    },
+  });
+  const update = () => {
+    for (const vm of points.keys()) if (!ticked.has(vm)) points.delete(vm);
+    namesField.hidden = names.disabled = place() !== "copy";
+    discard.label.hidden = place() !== "replace";
+    tree.update();
+
+    remember(parameters, {
+      group: "",
+      vm: [...ticked],
+      point: [...points].map((pair) => pair.join("@")),
+      place: place(),
+      name: names.value === usualNames ? "" : names.value,
+      host: chosenHosts(),
+      start: start.checked,
+      before: beforeMs(),
+      before_change: isChangeDecided ? String(beforeChange.checked) : "",
+    });
+  };
+  /** Gives whether that is a change. A person's own decision stands. */
+  const goBeforeChange = () => {
+    if (isChangeDecided) return false;
+    beforeChange.click();
+    return true;
+  };
+
+  const hostList = h("div", { class: "chips" }, hostBoxes.map((box) => h("label", null, box, box.value)));
+  const placeOptions = places.map((radio) => option(radio, word("many", radio.value), word("manyHint", radio.value)));
+  const panel = h(
+    "div",
+    { class: "panel" },
+    tree,
+    h("div", { class: "choices", role: "radiogroup", "aria-label": t("where") }, placeOptions),
+    namesField,
+    field(t("restore.before", { zone: Intl.DateTimeFormat().resolvedOptions().timeZone }), before),
+    option(beforeChange, t("restore.beforeChange")),
+    option(start, t("restore.startAll")),
+    folded(t("advanced"), h("fieldset", null, h("legend", null, t("restore.hosts")), hostList), placement.labels, discard.label),
+  );
+  return { panel, ticked, points, risks, place, read, update, goBeforeChange };
 }
 
-function planned(/** @type {Api.BulkRestorePlan} */ { restores, volumes }) {
-  if (restores.length === 0) return h("p", { class: "quiet" }, t("restore.tickSome"));
-  const level = { restore: "busy", blocked: "bad" };
-  const row = (one) =>
-    h(
-      "li",
-      null,
-      h("div", { class: "spread" }, h("strong", null, one.name || one.vm_name), one.unchecked ? badge("warn", t("restore.unchecked")) : badge(level[one.state] ?? "plain", word("planned", one.state))),
-      one.state === "restore" && h("small", { class: "quiet" }, [moment(one.point.taken_unix_ms), one.host, bytes(one.disk_bytes)].join(" · ")),
-      obstacles(one),
-      ["restore", "left out"].includes(one.state) && one.remarks.length > 0 && problem({ what: one.remarks.join(" "), actions: null }),
-      one.state === "restore" && one.outline && folded(t("plan"), restoreOutline(one.outline)),
-      restoreEffects(one.effects),
-    );
-  const rank = (one) => ["restore", "unchecked", "blocked"].indexOf(one.unchecked ? "unchecked" : one.state);
-  const blockedFirst = restores.toSorted((a, b) => rank(b) - rank(a));
-  const room = (volume) => h("p", { class: "quiet" }, t("restore.volume", { path: volume.path, needed: bytes(volume.needed_bytes), free: bytes(volume.free_bytes) }));
-  const unchecked = restores.filter((one) => one.unchecked).length;
-  return [unchecked > 0 && problem({ level: "warn", what: t("restore.uncheckedVms", { count: unchecked, total: restores.length }) }), h("ul", { class: "rows", tabindex: 0 }, blockedFirst.slice(0, MAX_LISTED).map(row)), restores.length > MAX_LISTED && h("p", null, t("andMore", { n: restores.length - MAX_LISTED })), volumes.filter((volume) => volume.vms > 0).map(room)];
+function form(/** @type {ReturnType<typeof choices>} */ { panel, ticked, points, risks, place, read, update, goBeforeChange }) {
+  const plan = h("div", { "aria-live": "polite" });
+  const refused = h("div", { class: "refused" });
+  const button = h("button", { type: "submit" }, t("restore.startMany", { n: 0 }));
+
+  const live = livePlan({
+    read,
+    preview: async (request) => (request.vms.length > 0 ? ask("POST", "/restores/bulk/plan", request) : null),
+    show({ answer, error }) {
+      // A plan may take minutes, and the address may be that of another page by now.
+      if (!plan.isConnected || currentRoute().route.page !== "restoreMany") return;
+
+      const rows = answer?.plan.restores ?? [];
+      // Otherwise the plan would replace the healthy VMs, and leave the encrypted ones.
+      if (rows.some((row) => row.risk_options.includes("before_change")) && goBeforeChange()) return;
+
+      // A VM that exists gets new backups, perhaps of the damage. They must not take the place of these points.
+      const due = rows.filter(isDue);
+      if (place() !== "lost") for (const row of due) points.set(row.vm, row.point.point_id);
+      update();
+
+      const hint = h("p", { class: "quiet" }, t("restore.tickSome"));
+      // A lost VM that is back could only be replaced.
+      risks.offer(place() === "replace" ? rows : rows.filter((row) => row.state !== "there"));
+      fill(plan, error ? failure(error) : answer ? planOfMany(answer.plan, rowButtons) : hint);
+      button.disabled = due.length === 0;
+      button.className = place() === "replace" ? "danger" : "primary";
+      button.textContent = t("restore.startMany", { n: due.length });
+    },
+  });
+  const changed = () => {
+    fill(refused);
+    button.disabled = true;
+    update();
+    live.replan(TYPING_PAUSE_MS);
+  };
+
+  const rowButtons = (/** @type {Api.PlannedRestore} */ row) => {
+    // The row of an unknown VM has what the request has named.
+    const vm = row.vm || row.vm_name;
+    const changePoint = async () => {
+      const point = await choosePoint(row, points.get(vm));
+      if (!point) return;
+      points.set(vm, point);
+      changed();
+    };
+    const untick = () => {
+      ticked.delete(vm);
+      changed();
+    };
+    const isOpen = row.vm && ["restore", "blocked", "left out"].includes(row.state);
+    return [
+      isOpen && action(t("pointToUse"), changePoint, { kind: "flat" }),
+      row.vm && row.state === "blocked" && h("a", { href: address("restore", { vm, point: points.get(vm) }) }, t("restore.alone")),
+      !isDue(row) && action(t("restore.untick"), untick, { kind: "flat" }),
+    ];
+  };
+
+  const submit = async (event) => {
+    event.preventDefault();
+    const replaced = live.answer()?.plan.restores.filter((row) => isDue(row) && row.replaces) ?? [];
+    if (replaced.length > 0 && !(await confirmReplacement(replaced))) return;
+
+    try {
+      // The request now names the points of the plan, too.
+      const started = await live.confirm((_, answer) => ask("POST", "/restores/bulk", read(), answer));
+      if (started.jobs.length > 0) return showJobs(started.plan);
+      fill(plan, planOfMany(started.plan, rowButtons));
+    } catch (error) {
+      fill(refused, failure(error));
+    }
+  };
+
+  changed();
+  return h("form", { class: "two-sides", onsubmit: submit, oninput: changed }, panel, planCard(plan, risks.labels, refused, h("p", null, button)));
+}
+
+const isDue = (/** @type {Api.PlannedRestore} */ row) => row.state === "restore";
+
+function confirmReplacement(/** @type {Api.PlannedRestore[]} */ rows) {
+  const line = (row) => h("li", null, h("strong", null, row.replaces), " ", rowSummary(row));
+  const others = rows.length > MAX_LISTED && h("li", null, t("andMore", { n: rows.length - MAX_LISTED }));
+
+  return confirm({
+    title: t("restore.replaceMany", { n: rows.length }),
+    text: t("restore.replaceManyNote"),
+    content: h("ul", null, rows.slice(0, MAX_LISTED).map(line), others),
+    name: rows[0].replaces,
+    yes: t("startRestore"),
+  });
+}
+
+/** Gives the id of a point, or false. */
+async function choosePoint(/** @type {Api.PlannedRestore} */ row, chosen) {
+  const details = await withAllPoints(await ask("GET", `/vms/${encodeURIComponent(row.vm)}`));
+  if (details.points.length === 0) throw new Error(t("noPoints"));
+
+  const first = chosen ?? row.point?.point_id ?? details.safer_point_id ?? details.latest_point_id;
+  const point = pointSelect([...details.points, ...details.ways_back], first);
+  const content = [pointDoubt(details), field(t("pointToUse"), point)];
+  return dialog({ title: row.vm_name, content, yes: t("restore.usePoint"), submit: () => point.value });
+}
+
+function showJobs(/** @type {Api.BulkRestorePlan} */ { restores }) {
+  const blocked = restores.filter((row) => row.state === "blocked");
+  const reason = (row) => `${row.vm_name} (${row.obstacles.join("; ")})`;
+  const others = blocked.length > MAX_NAMED ? [t("andMore", { n: blocked.length - MAX_NAMED })] : [];
+  const vms = [...blocked.slice(0, MAX_NAMED).map(reason), ...others].join(", ");
+
+  // The next page clears all notices first.
+  const notify = () => say(badge("warn", prose(t("restore.leftOut", { vms }))));
+  if (blocked.length > 0) addEventListener("hashchange", notify, { once: true });
+  location.hash = address("jobs");
+}
+
+/** As an input for a date and a time takes it. */
+function localTime(at) {
+  return at ? `${day(at)}T${new Date(at).toTimeString().slice(0, "hh:mm:ss".length)}` : "";
+}
+
+function remark(/** @type {Api.Vm} */ vm) {
+  const age = vm.last_point_unix_ms ? relative(vm.last_point_unix_ms) : t("noPoints");
+  return [age, vm.unusual_change && [" ", badge("bad", t("condition.unusual-change"))]];
 }
