@@ -44,8 +44,42 @@ pub(crate) fn stored_limits(rules: &[String]) -> Vec<String> {
 pub(crate) fn written_limits(rules: &[String]) -> Vec<String> {
     match rules {
         [only] if quantity::rate(only.trim()) == Ok(0) => vec![quantity::PAUSE.to_owned()],
-        rules => rules.to_vec(),
+        rules => rules.iter().map(|rule| in_bits(rule).unwrap_or_else(|| rule.clone())).collect(),
     }
+}
+
+/// Stored limits as people type them: `sat=5MiB` becomes `sat=5 MiB/s`.
+pub(crate) fn limits_in_words(rules: &[String]) -> Vec<String> {
+    let in_bytes = |rule: &str| {
+        let (window, rate) = split_rate(rule);
+        let bytes = quantity::rate(rate.trim()).ok()?;
+        if bytes == 0 {
+            return Some(format!("{window}{}", quantity::PAUSE));
+        }
+
+        let words = quantity::size_words(bytes);
+        let is_exact = quantity::size(&words) == Ok(bytes);
+        Some(format!("{window}{}/s", if is_exact { words } else { quantity::stored_size(bytes) }))
+    };
+
+    let in_words = |rule: &String| in_bits(rule).or_else(|| in_bytes(rule));
+    rules.iter().map(|rule| in_words(rule).unwrap_or_else(|| rule.clone())).collect()
+}
+
+/// A rule whose rate was typed in bits, as [`with_plain_rate`] has found it.
+fn in_bits(rule: &str) -> Option<String> {
+    let (window, rate) = split_rate(rule);
+    let bits = rate.strip_suffix('B')?.parse::<u64>().ok()?.checked_mul(8)?;
+    let units = [("Gbit", 1_000_000_000), ("Mbit", 1_000_000), ("kbit", 1000)];
+    let (name, unit) =
+        units.into_iter().find(|(_, unit)| bits > 0 && bits.is_multiple_of(*unit))?;
+
+    Some(format!("{window}{} {name}/s", bits / unit))
+}
+
+/// The window with its `=`, and the rate.
+fn split_rate(rule: &str) -> (&str, &str) {
+    rule.split_at(rule.rfind('=').map_or(0, |place| place + 1))
 }
 
 /// `every 1,5h` becomes `every 1h 30m`. `None` if there is nothing to convert.
@@ -60,15 +94,20 @@ fn with_plain_interval(rule: &str) -> Option<String> {
     Some(format!("{kind}every {}", humantime::format_duration(interval)))
 }
 
-/// `sat=100 Mbit/s` becomes `sat=12500kB`. `None` if there is nothing to convert.
+/// `sat=20 MiB/s` becomes `sat=20MiB`. `None` if there is nothing to convert.
+///
+/// A rate in bits is stored in single bytes, by which [`in_bits`] knows it.
 fn with_plain_rate(rule: &str) -> Option<String> {
-    let rate = rule.rsplit('=').next()?;
+    let (window, rate) = split_rate(rule);
     if rate.trim().parse::<ByteSize>().is_ok() {
         return None;
     }
 
-    let window = rule.strip_suffix(rate)?;
-    Some(format!("{window}{}", quantity::stored_size(quantity::rate(rate).ok()?)))
+    let bytes = quantity::rate(rate.trim()).ok()?;
+    let counts_bits =
+        rate.to_lowercase().contains("bit") || rate.contains("bps") || rate.contains("b/s");
+    let stored = if counts_bits { format!("{bytes}B") } else { quantity::stored_size(bytes) };
+    Some(format!("{window}{stored}"))
 }
 
 pub(crate) fn convert_zone(zone: &mut Option<String>) {
@@ -122,9 +161,18 @@ mod tests {
     }
 
     #[test]
+    fn a_limit_is_shown_in_the_unit_in_which_it_was_typed() {
+        let typed = ["sat=400 Mbit/s", "sun=pause", "mon=50 MB/s", "tue=1.5 MiB/s", "1 Gbit/s"];
+        let stored = stored_limits(&typed.map(String::from));
+
+        assert_eq!(limits_in_words(&stored), typed);
+        assert_eq!(stored_limits(&written_limits(&stored)), stored);
+    }
+
+    #[test]
     fn rules_are_stored_as_every_release_reads_them() {
         for (typed, stored) in [
-            ("22:00 - 06:00=100 Mbit/s", "22:00-06:00=12500kB"),
+            ("22:00 - 06:00=100 Mbit/s", "22:00-06:00=12500000B"),
             ("20 MiB/s", "20MiB"),
             ("Full every 1,5 Hours", "full every 1h 30m"),
         ] {

@@ -21,7 +21,7 @@ impl Operator {
         let mut query = api::OffsitePointQuery {
             vm: vm.to_owned(),
             limit: Some(api::MAX_PAGE_SIZE),
-            after: None,
+            ..Default::default()
         };
         let mut points = Vec::new();
 

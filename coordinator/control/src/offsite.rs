@@ -26,11 +26,12 @@ use outrider_proto::ids::{JobId, PointId, TargetId};
 use outrider_proto::rpc::{self, storage_down, target_job, target_order};
 use outrider_state::offsite::{OffsiteCopy, Target, TargetChange, TargetSettings};
 
+pub use self::alarms::copy_alarms;
 pub(crate) use self::backlog::spare_unqueued;
 pub use self::outcome::{MAX_BATCH, updates};
 pub(crate) use self::plan::Expiry;
 pub use self::reading::StoredSettings;
-pub use self::status::TargetActivity;
+pub use self::status::{TEST_JOB, TargetActivity};
 use crate::action::Action;
 use crate::context::Context;
 use crate::ids::SessionId;
@@ -261,6 +262,13 @@ impl OffsiteController {
             worker.failures.clear();
             worker.jobs.values_mut().for_each(|job| job.meets_request = false);
             worker.copies_resume = Duration::ZERO;
+        }
+    }
+
+    /// Only writes that succeed from now on end the failure of a test.
+    pub(crate) fn test_failed(&mut self, id: TargetId) {
+        for (_, worker) in self.workers.iter_mut().filter(|((target, _), _)| *target == id) {
+            worker.proven.retain(|job| !status::WRITING_JOBS.contains(job));
         }
     }
 

@@ -10,6 +10,7 @@ use outrider_state::State;
 use outrider_state::access::audit::AuditedChange;
 use outrider_state::access::users::{UserChange, UserRefusal};
 use outrider_state::change::Change;
+use outrider_state::offsite::{CopyUpdate, TargetChange};
 
 use crate::access::scope::Scope;
 use crate::access::wording::describe;
@@ -80,10 +81,18 @@ fn entry(describe: impl FnOnce() -> (String, String)) -> Option<AuditedChange> {
     Some(AuditedChange { by, from, action, object, values: String::new(), change: None })
 }
 
-/// Whether the change only records what a user has seen, or a part of a login.
+/// Whether the change only records what a user has seen, a part of a login, or how a test has ended.
 fn only_looks(change: &Change) -> bool {
-    let Change::Users(change) = change else { return false };
-    matches!(**change, UserChange::SeeFailures { .. } | UserChange::UseCode { .. })
+    match change {
+        Change::Users(change) => {
+            matches!(**change, UserChange::SeeFailures { .. } | UserChange::UseCode { .. })
+        }
+        Change::Offsite(offsite) => {
+            matches!(offsite.change, TargetChange::Update { update: CopyUpdate::Failing(_), .. })
+        }
+        Change::AlertSent(_) => true,
+        _ => false,
+    }
 }
 
 /// An audit entry for an action that does not change the state. `None` without an actor.

@@ -12,6 +12,7 @@
 //! | `shared` | receivers of the coordinators' files, which every leader serves |
 //! | `restores` | reports restores that have ended, and attaches boot screenshots |
 //! | `monthly` | sends the report on each month |
+//! | `trials` | test messages that have failed |
 //! | `payload` | the JSON that webhooks receive |
 //! | `mail`, `webhook` | deliver the notifications |
 
@@ -25,6 +26,7 @@ pub(crate) mod receiver;
 mod restores;
 pub(crate) mod shared;
 pub(crate) mod stored;
+pub(crate) mod trials;
 mod webhook;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,9 +145,15 @@ impl Notifier {
                 let rounds: Vec<_> = lines.iter_mut().map(|line| self.serve(line)).collect();
                 futures::future::join_all(rounds).await;
             }
-            let failures = lines.iter().filter_map(|line| line.failure.clone()).collect();
+            let failures = lines.iter().filter_map(|line| self.alarm_of(line)).collect();
             self.leader.board.set("alerts", failures);
         }
+    }
+
+    fn alarm_of(&self, line: &ReceiverState) -> Option<Alarm> {
+        let of_test = || self.read(|state| trials::failure(state, &line.receiver.name));
+
+        line.failure.clone().or_else(|| Some(failure_alarm(&line.receiver, of_test()?)))
     }
 
     fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
@@ -245,6 +253,11 @@ impl Notifier {
         }
         line.backoff = Backoff::new(MIN_RETRY_INTERVAL, MAX_RETRY_INTERVAL, Backoff::any_seed());
         line.failure = None;
+        if let Some(end) = self.read(|state| trials::record(state, &line.receiver.name, None)) {
+            // If this is lost, the next message ends the failure.
+            let _ = self.leader.propose(Change::AlertSent(Box::new(end))).await;
+        }
+
         let began: Vec<String> = sent.began.keys().cloned().collect();
         if let Err(error) = self.leader.propose(Change::AlertSent(Box::new(sent))).await {
             tracing::warn!(%error, receiver = line.receiver.name, "a message may be sent again");
@@ -260,19 +273,8 @@ impl Notifier {
         let pause = failure.retry_after.unwrap_or_else(|| line.backoff.next_wait());
         tracing::warn!(reason, receiver = name, "a message about alarms was not sent");
         line.not_before = self.leader.member().clock().monotonic() + pause;
-        line.failure = Some(Alarm::new(
-            AlarmCode::AlertsFailing,
-            format!("receiver/{name}"),
-            format!("messages about alarms do not reach {name}: {reason}"),
-            match line.receiver.stored_as {
-                Some(_) => {
-                    "correct the receiver on the console's page Notifications, and try it there or with `outrider notification test`"
-                }
-                None => {
-                    "correct [alerts] in coordinator.toml and try it with `outrider coordinator test-alerts --config FILE`"
-                }
-            },
-        ));
+        let what = format!("messages about alarms do not reach {name}: {reason}");
+        line.failure = Some(failure_alarm(&line.receiver, what));
     }
 
     async fn send(&self, line: &mut ReceiverState) {
@@ -302,6 +304,18 @@ impl Notifier {
             line.sent = Some(clock.monotonic());
         }
     }
+}
+
+fn failure_alarm(receiver: &Receiver, what: String) -> Alarm {
+    let next = if receiver.stored_as.is_some() {
+        "correct the receiver on the console's page Notifications, and try it there or with \
+         `outrider notification test`"
+    } else {
+        "correct [alerts] in coordinator.toml and try it with `outrider coordinator test-alerts \
+         --config FILE`"
+    };
+
+    Alarm::new(AlarmCode::AlertsFailing, format!("receiver/{}", receiver.name), what, next)
 }
 
 /// The VM's name and the job, if the alarm is about a test restore that failed.

@@ -18,16 +18,18 @@ calls! {
         coded_objections,
         example(r#"{"code": "host-down", "object": "host/hv3", "note": "new disk on Monday"}"#);
     /// the receivers of alerts
-    receivers: GET "/alerts" () -> AlertReceivers, Admin;
+    receivers: GET "/alerts" () -> AlertReceivers, Admin, previews;
     /// add or replace a mail server or a webhook
     set_receiver: POST "/alerts/receivers" (SetReceiverRequest) -> StoredAlertReceiver, Admin,
         coded_objections,
         example(concat!(
             r#"{"name": "chat", "settings": {"webhook": "teams"}, "secrets": {"url": "#,
             r#""https://chat.example.com/abc"}}"#,
-        ));
+        )),
+        edits;
     /// remove a receiver
-    remove_receiver: DELETE "/alerts/receivers/{receiver}" () -> Empty, Admin, coded_objections;
+    remove_receiver: DELETE "/alerts/receivers/{receiver}" () -> Empty, Admin, coded_objections,
+        edits;
     /// send a test message to one receiver, or to each
     test: POST "/alerts/test" (AlertTestRequest) -> AlertTest, Admin, coded_objections;
 }
@@ -60,13 +62,41 @@ pub struct AlertReceiver {
     pub only: Vec<String>,
     /// Its name in `stored`. Null if it is in the leader's configuration file, and so read-only.
     pub stored_as: Option<String>,
-    /// Why the last notification did not reach it. Null if it did, or none was due.
+    #[serde(default)]
+    pub condition: ReceiverCondition,
+    /// Why the last notification or test message did not reach it. Null if it did, or none was due.
     pub failure: Option<String>,
+}
+
+/// Whether the last message has reached a receiver.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema,
+)]
+#[serde(rename_all = "kebab-case")]
+pub enum ReceiverCondition {
+    #[default]
+    Ready,
+    TestFailed,
+    Failing,
+}
+
+impl ReceiverCondition {
+    #[must_use]
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::TestFailed => "test failed",
+            Self::Failing => "failing",
+        }
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct StoredAlertReceiver {
     pub name: String,
+    /// The worst among its addresses.
+    #[serde(default)]
+    pub condition: ReceiverCondition,
     pub settings: ReceiverSettings,
     /// The host in a webhook's URL.
     pub webhook_host: Option<String>,

@@ -23,19 +23,20 @@ calls! {
             r#"{"name": "cloud", "url": "s3://s3.example.com/backups", "settings": "#,
             r#"{"credentials": {"key_id": "ID", "secret": "SECRET"}, "immutable_for_ms": "#,
             r#"2592000000}}"#,
-        ));
+        )),
+        previews, edits;
     /// one target
-    show: GET "/targets/{target}" () -> Target, Viewer, unscoped;
+    show: GET "/targets/{target}" () -> Target, Viewer, unscoped, previews;
     /// change a target
     edit: PATCH "/targets/{target}" (TargetChanges) -> TargetChange, Admin,
-        example(r#"{"bandwidth": ["mon-fri 08:00-18:00=5MiB"]}"#);
+        example(r#"{"bandwidth": ["mon-fri 08:00-18:00=5MiB"]}"#), edits;
     /// test a target with these changes; changes nothing
     preview_edit: POST "/targets/{target}/preview" (TargetChanges) -> TargetChange, Admin,
-        unaudited, idempotent, example(r#"{"verify_percent": 10}"#);
+        unaudited, idempotent, example(r#"{"verify_percent": 10}"#), previews;
     /// remove a target; its copies stay there
-    remove: DELETE "/targets/{target}" () -> TargetChange, Admin;
+    remove: DELETE "/targets/{target}" () -> TargetChange, Admin, edits;
     /// the off-site copies that the removal of a target would stop
-    preview_removal: GET "/targets/{target}/removal" () -> TargetChange, Admin;
+    preview_removal: GET "/targets/{target}/removal" () -> TargetChange, Admin, previews;
     /// test access and locks from a storage node
     test: POST "/targets/{target}/test" (Empty) -> TargetProbe, Operator, unscoped, idempotent;
     /// copy, maintain or verify now
@@ -46,32 +47,35 @@ calls! {
         unscoped, example("limit=1000");
     /// remove copies once their locks have ended
     delete_points: POST "/targets/{target}/points/delete" (DeleteCopiesRequest) -> OffsitePointList,
-        Admin;
+        Admin, previews, confirms;
     /// bring a recovery point back into the fabric
     retrieve: POST "/targets/{target}/retrieve" (RetrieveRequest) -> RetrievalPlan, RestoreOperator,
-        unscoped, example(r#"{"vm": "web01"}"#);
+        unscoped, example(r#"{"vm": "web01"}"#), previews, confirms;
     /// add a copy policy
     add_policy: POST "/copy-policies" (NewCopyPolicy) -> CopyPolicyChange, Admin,
         example(concat!(
             r#"{"name": "nightly-cloud", "group": "nightly", "target": "cloud", "settings": "#,
             r#"{"keep": {"daily": 30}}}"#,
-        ));
+        )),
+        previews, edits;
     /// change a copy policy
     edit_policy: PATCH "/copy-policies/{policy}" (CopyPolicyChanges) -> CopyPolicyChange,
-        Admin, example(r#"{"schedule": ["daily at 01:00"]}"#);
+        Admin, example(r#"{"schedule": ["daily at 01:00"]}"#), edits;
     /// the usage and the expiring copies that these changes of a copy policy would lead to
     preview_policy_edit: POST "/copy-policies/{policy}/preview" (CopyPolicyChanges)
-        -> CopyPolicyChange, Admin, unaudited, idempotent, example(r#"{"keep": {"daily": 7}}"#);
+        -> CopyPolicyChange, Admin, unaudited, idempotent, example(r#"{"keep": {"daily": 7}}"#),
+        previews;
     /// remove a copy policy; its copies no longer expire
-    remove_policy: DELETE "/copy-policies/{policy}" () -> CopyPolicyChange, Admin;
+    remove_policy: DELETE "/copy-policies/{policy}" () -> CopyPolicyChange, Admin, edits;
     /// the off-site copies that the removal of a copy policy would stop
-    preview_policy_removal: GET "/copy-policies/{policy}/removal" () -> CopyPolicyChange, Admin;
+    preview_policy_removal: GET "/copy-policies/{policy}/removal" () -> CopyPolicyChange, Admin,
+        previews;
     /// the off-site copies that a change would stop
     preview_loss: POST "/copy-loss/preview" (CopyLossRequest) -> CopyLoss, Admin, unaudited,
-        idempotent, example(r#"{"delete_group": "nightly"}"#);
+        idempotent, example(r#"{"delete_group": "nightly"}"#), previews;
     /// confirm that VMs are no longer copied to a target
     confirm_stop: POST "/targets/{target}/confirm-stop" (ConfirmCopyStopRequest) -> CopyLoss, Admin,
-        idempotent, example(r#"{"vms": ["web01"]}"#);
+        idempotent, example(r#"{"vms": ["web01"]}"#), confirms;
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
@@ -81,6 +85,9 @@ pub struct DeleteCopiesRequest {
     /// Also those that a lost or another fabric has held.
     #[serde(default)]
     pub force: bool,
+    /// Only list the copies that would be removed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -90,22 +97,46 @@ pub struct Target {
     pub url: String,
     /// `s3`, `azure`, `folder`, `disks` or `reader`.
     pub kind: String,
-    /// `idle`, `working`, `paused`, `disconnected` or `failing`.
+    /// What its jobs do: `idle`, `working`, `paused`, `disconnected` or `failing`.
     pub state: String,
+    /// What to show as its state: the first that applies of `no-node`, `failing`, `test-failed`,
+    /// `damaged`, `unlocked`, `late` and `copies-stopped`, or else `state`.
+    #[serde(default)]
+    pub condition: String,
+    /// `info`, `warning` or `critical`.
+    #[serde(default)]
+    pub condition_severity: String,
+    /// Empty if nothing is wrong.
+    #[serde(default)]
+    pub condition_why: String,
     /// Why its last job failed, and what to do.
     pub failure: String,
     /// The storage node that works on it.
     pub node: String,
+    /// The only storage node that may work on it; empty: any.
+    #[serde(default)]
+    pub required_node: String,
     pub has_credentials: bool,
+    #[serde(default)]
+    pub proxy: String,
+    /// Certificates of a private CA.
+    #[serde(default)]
+    pub ca_pem: String,
     /// 0 without locks.
     pub immutable_for_ms: u64,
     pub min_billed_age_ms: u64,
     pub bandwidth: Vec<String>,
+    /// The same limits, each with the unit of a rate, such as `5 MiB/s`.
+    #[serde(default)]
+    pub bandwidth_words: Vec<String>,
     pub zone: String,
     pub verify_every_ms: u64,
     pub verify_percent: u32,
     /// The coordinators of the fabric from which it pulls.
     pub pull_from: Vec<String>,
+    /// The folder with its identity for that fabric.
+    #[serde(default)]
+    pub pull_identity: String,
     /// The bucket or folder, or each removable disk.
     pub repositories: Vec<TargetRepository>,
     pub policies: Vec<CopyPolicy>,
@@ -246,7 +277,11 @@ pub struct OffsitePoint {
     pub stored_bytes: u64,
     /// Without any, it is kept until an operator deletes it.
     pub policies: Vec<String>,
+    /// Whether the fabric has the point, or has retrieved it.
     pub in_fabric: bool,
+    /// Its id in the fabric, which a retrieval changes; empty unless `in_fabric`.
+    #[serde(default)]
+    pub fabric_point_id: String,
     /// Why it may be forged or lack writes; empty if it is trusted.
     pub suspicion: String,
     /// Who holds it, and why; empty if it is not held.
@@ -277,6 +312,9 @@ pub struct TargetChange {
     pub target: Option<Target>,
     /// Absent if the change needed no test.
     pub probe: Option<TargetProbe>,
+    /// Of a preview: whether the change would wait for a second operator.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_approval: bool,
     pub copy_loss: Option<CopyLoss>,
 }
 
@@ -285,20 +323,32 @@ pub struct CopyPolicyChange {
     pub policy: Option<CopyPolicy>,
     /// Copies on the target that no policy keeps afterwards.
     pub expiring: u64,
+    /// Those of them that are kept without this change.
+    #[serde(default)]
+    pub newly_expiring: u64,
     /// An estimate for the queued points.
     pub first_copy: Option<TargetUsage>,
     /// An estimate from the group's backups of the last week.
     pub daily: Option<TargetUsage>,
+    /// Of a preview: whether the change would wait for a second operator.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_approval: bool,
     pub copy_loss: Option<CopyLoss>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct OffsitePointList {
-    /// Oldest first, unless it is a page: those are in the order of the ids of VMs and points.
+    /// Oldest first. With `limit` or `after`, they are in the order of the ids of VMs and points.
     pub points: Vec<OffsitePoint>,
     /// The `after` of the next page; absent if no more points follow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
+    /// With `newest_first`: the number of copies on all pages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total: Option<u64>,
+    /// Of a preview: whether the change would wait for a second operator.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_approval: bool,
 }
 
 impl OffsitePointList {
@@ -310,7 +360,7 @@ impl OffsitePointList {
         }
 
         points.sort_by(|a, b| order(a).cmp(&order(b)));
-        Self { points, next: None }
+        Self { points, ..Self::default() }
     }
 }
 
@@ -374,6 +424,22 @@ pub struct OffsitePointQuery {
     /// The `next` of the page before.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<String>,
+    /// Whole ids, separated by commas. Gives the copies of just these points, if there are any.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub points: String,
+    /// Gives one page of the copies, newest first, which the following keys choose. Intact WAL
+    /// files are listed only for a `vm` or a `search`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub newest_first: bool,
+    /// Part of a VM's present or former name, in any letter case.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub search: String,
+    /// Only the copies that are incomplete or missing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub damaged: bool,
+    /// Copies to skip.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offset: Option<usize>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]

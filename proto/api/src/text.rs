@@ -87,14 +87,17 @@ pub const CONDITIONS: [&str; 16] = [
     "protected",
 ];
 
-/// A VM's condition in a table.
+/// The condition of a VM or a target in a table.
 #[must_use]
 pub fn condition(condition: &str) -> &str {
     match condition {
-        "never-backed-up" => "never backed up",
+        // Its points may have been deleted.
+        "never-backed-up" => "no recovery point",
         "no-group" => "in no group",
         "on-demand" => "only on demand",
         "test-failed" => "test failed",
+        "no-node" => "no storage node",
+        "copies-stopped" => "copies stopped",
         "disks-only" => "disks only",
         "restored-copy" => "restored copy",
         crate::reports::NO_COORDINATOR => "no coordinator ran",

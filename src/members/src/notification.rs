@@ -187,9 +187,10 @@ async fn list(connection: &Connection, json: bool) -> Result<(), CommandError> {
         let rows = all.receivers.into_iter().map(|receiver| {
             let name = receiver.stored_as.unwrap_or_else(|| "(coordinator.toml)".to_owned());
             let only = alarm_patterns(&receiver.only);
-            [name, receiver.name, only, output::or_dash(&receiver.failure.unwrap_or_default())]
+            let failure = output::or_dash(&receiver.failure.unwrap_or_default());
+            [name, receiver.name, only, receiver.condition.words().to_owned(), failure]
         });
-        output::table(["receiver", "sends", "alarms", "failure"], rows.collect()).print();
+        output::table(["receiver", "sends", "alarms", "state", "failure"], rows.collect()).print();
     }
     Ok(())
 }
@@ -202,6 +203,7 @@ async fn show(
     let receiver = super::show::named("notification", &name, all.stored, |stored| &stored.name)?;
     let ReceiverSettings { mail, delivery, .. } = receiver.settings.clone();
     let mut fields = vec![("receiver", receiver.name.clone())];
+    fields.push(("state", receiver.condition.words().to_owned()));
     fields.extend(receiver.webhook_host.clone().map(|host| ("webhook", host)));
     if let Some(mail) = mail {
         let login = mail.oauth_token_url.or(mail.user).unwrap_or_default();

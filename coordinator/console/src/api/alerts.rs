@@ -15,7 +15,7 @@ async fn acknowledge(call: Call, request: api::AcknowledgeRequest) -> ApiResult<
 }
 
 async fn receivers(call: Call) -> ApiResult<api::AlertReceivers> {
-    Ok(call.operator().alert_receivers(&call.console.alerts))
+    Ok(call.operator().show_alert_receivers(&call.console.alerts)?)
 }
 
 async fn set_receiver(

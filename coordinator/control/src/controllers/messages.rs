@@ -244,6 +244,11 @@ impl Controllers {
         self.offsite.retry(target);
     }
 
+    /// Records that an operator's test of a target has failed.
+    pub fn target_test_failed(&mut self, target: TargetId) {
+        self.offsite.test_failed(target);
+    }
+
     /// Has a target confirm its latest copies.
     pub fn check_target(&mut self, target: TargetId) {
         self.offsite.check(target);

@@ -45,14 +45,9 @@ impl OffsiteController {
                 let next = format!("correct that, then run `outrider target test {}`", quote(name));
                 (AlarmCode::TargetFailing, format!("on target {name:?}, {why}"), next)
             });
-            let now_ms = cx.now.unix_ms;
-            let behind =
-                target.policies.iter().filter_map(|(p, policy)| backlog(name, p, policy, now_ms));
-            let stored = target.repositories.iter().flat_map(|r| integrity(target, r, now_ms));
+            let of_copies = copy_alarms(target, cx.now.unix_ms);
             let first = alarms.len();
-            for (code, what, next) in
-                failing.into_iter().chain(unreadable).chain(behind).chain(stored)
-            {
+            for (code, what, next) in failing.into_iter().chain(unreadable).chain(of_copies) {
                 // Notifications know an alarm by its code and object.
                 if alarms[first..].iter().all(|alarm: &Alarm| alarm.code != code) {
                     alarms.push(Alarm::new(code, format!("target/{name}"), what, next));
@@ -61,6 +56,17 @@ impl OffsiteController {
         }
         alarms
     }
+}
+
+/// What is wrong with the copies of a target, whatever its jobs do: each code, what happened, and
+/// what to do.
+pub fn copy_alarms(target: &Target, now_ms: u64) -> Vec<Condition> {
+    let policies = target.policies.iter();
+    let behind =
+        policies.filter_map(|(name, policy)| backlog(&target.settings.name, name, policy, now_ms));
+    let stored = target.repositories.iter().flat_map(|entry| integrity(target, entry, now_ms));
+
+    behind.chain(stored).collect()
 }
 
 fn backlog(target: &str, name: &str, policy: &CopyPolicy, now_ms: u64) -> Option<Condition> {

@@ -19,6 +19,11 @@ use crate::time::millis;
 /// A target counts as failing when outages and throttling have lasted this long.
 const MAX_TRANSIENT_FAILURE: Duration = Duration::from_secs(900);
 
+/// The [`TargetFailure::job`] of an operator's test.
+pub const TEST_JOB: &str = "test";
+/// The jobs whose success ends the failure of a test. A target may be readable and still fail it.
+pub(super) const WRITING_JOBS: [&str; 2] = ["copy", "maintenance"];
+
 /// What happens on a target now.
 #[derive(Debug, Clone, Default)]
 pub struct TargetActivity {
@@ -171,6 +176,10 @@ impl TargetWorker {
 
     /// Whether that kind of job works again, or the repository answers and nothing is left to do.
     fn has_overcome(&self, failure: &TargetFailure) -> bool {
+        if failure.job == TEST_JOB {
+            return WRITING_JOBS.iter().any(|job| self.proven.contains(job));
+        }
+
         let advances = |job: &RunningJob| job.kind.name() == failure.job && job.done_bytes > 0;
         self.proven.contains(failure.job.as_str())
             || self.jobs.values().any(advances)

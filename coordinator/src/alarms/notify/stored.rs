@@ -82,6 +82,7 @@ pub(crate) fn view(
     let set = named.into_iter().filter(|(_, value)| value.is_some());
     api::StoredAlertReceiver {
         name: name.to_owned(),
+        condition: api::ReceiverCondition::default(),
         settings: receiver.settings.clone(),
         webhook_host: secrets.url.as_deref().map(webhook::host),
         secrets: set.map(|(name, _)| name.to_owned()).collect(),

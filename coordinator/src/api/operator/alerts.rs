@@ -10,7 +10,8 @@ use super::refusals::named;
 use super::{OperatorService, names};
 use crate::access::actor;
 use crate::alarms::notify::receiver::{self, Receiver};
-use crate::alarms::notify::{self, stored};
+use crate::alarms::notify::{self, stored, trials};
+use crate::api::facts::{self, Facts, fingerprint};
 use crate::config::{AlertsConfig, ProxyConfig};
 use crate::spellings;
 
@@ -62,16 +63,44 @@ impl OperatorService {
             let object = format!("receiver/{}", receiver.name);
             let failure = failures.iter().find(|alarm| alarm.object == object);
             let Receiver { name, only, stored_as, .. } = receiver;
-            api::AlertReceiver {
-                name,
-                only,
-                stored_as,
-                failure: failure.map(|alarm| alarm.what.clone()),
-            }
+            let failed_test = self.read(|state| trials::failure(state, &name));
+
+            // The alarm about a test lags behind the state.
+            let failure = failure.filter(|alarm| !trials::is_about_test(alarm));
+            let (condition, failure) = match (failure, failed_test) {
+                (Some(alarm), _) => (api::ReceiverCondition::Failing, Some(alarm.what.clone())),
+                (None, Some(why)) => (api::ReceiverCondition::TestFailed, Some(why)),
+                (None, None) => (api::ReceiverCondition::Ready, None),
+            };
+            api::AlertReceiver { name, only, stored_as, condition, failure }
         });
+        let receivers = Vec::from_iter(receivers);
+
         let all = self.read(|state| state.receivers.clone());
-        let stored = all.iter().map(|(name, receiver)| stored::view(&self.leader, name, receiver));
-        api::AlertReceivers { receivers: receivers.collect(), stored: stored.collect() }
+        let stored = all.iter().map(|(name, receiver)| {
+            let addresses = receivers.iter().filter(|one| one.stored_as.as_ref() == Some(name));
+            let condition = addresses.map(|address| address.condition).max().unwrap_or_default();
+            api::StoredAlertReceiver { condition, ..stored::view(&self.leader, name, receiver) }
+        });
+        api::AlertReceivers { stored: stored.collect(), receivers }
+    }
+
+    /// The same, as the preview of a change of any stored receiver.
+    pub fn show_alert_receivers(&self, file: &AlertsConfig) -> Result<api::AlertReceivers, Status> {
+        let all = self.alert_receivers(file);
+
+        facts::decide(|facts| all.stored.iter().for_each(|stored| state_receiver(facts, stored)))?;
+        Ok(all)
+    }
+
+    /// A confirmation changes a receiver only if that is still as it was shown.
+    fn decide_on_receiver(&self, name: &str) -> Result<(), Status> {
+        let old = self.read(|state| state.receivers.get(name).cloned());
+
+        facts::decide(|facts| match old {
+            Some(old) => state_receiver(facts, &stored::view(&self.leader, name, &old)),
+            None => _ = facts.topic(&receiver_topic(name)),
+        })
     }
 
     /// Adds a receiver, or replaces one.
@@ -79,6 +108,8 @@ impl OperatorService {
         &self,
         mut request: api::SetReceiverRequest,
     ) -> Result<api::StoredAlertReceiver, Status> {
+        self.decide_on_receiver(&request.name)?;
+
         spellings::convert_delivery(&mut request.settings.delivery);
         let changed_by = actor::name();
         let secrets = self.check_alert_receiver(request.clone())?;
@@ -124,6 +155,8 @@ impl OperatorService {
         if !self.read(|state| state.receivers.contains_key(&name)) {
             return Err(unknown_receiver(&name));
         }
+        self.decide_on_receiver(&name)?;
+
         self.propose(Change::Alerts(Box::new(AlertChange::RemoveReceiver { name }))).await.map(drop)
     }
 
@@ -145,7 +178,15 @@ impl OperatorService {
             );
         }
         self.note("send test alert", &name.unwrap_or_default()).await?;
-        Ok(notify::test(receivers, proxy, &self.leader.settings().fabric.to_string()).await)
+
+        let fabric = self.leader.settings().fabric.to_string();
+        let deliveries = notify::test(receivers, proxy, &fabric).await;
+        for api::AlertDelivery { name, error } in &deliveries {
+            if let Some(record) = self.read(|state| trials::record(state, name, error.as_deref())) {
+                self.propose(Change::AlertSent(Box::new(record))).await?;
+            }
+        }
+        Ok(deliveries)
     }
 
     fn receivers(&self, file: &AlertsConfig) -> Vec<Receiver> {
@@ -153,6 +194,27 @@ impl OperatorService {
         let stored = all.iter().flat_map(|(name, it)| receiver::stored(&self.leader, name, it));
         stored.chain(notify::shared::receivers(&self.leader, file)).collect()
     }
+}
+
+fn receiver_topic(name: &str) -> String {
+    format!("receiver {name}")
+}
+
+/// A new secret shows only as the time of the change.
+fn state_receiver(facts: &mut Facts, receiver: &api::StoredAlertReceiver) {
+    let api::StoredAlertReceiver { name, settings, .. } = receiver;
+    let stored = serde_json::json!({
+        "mail": settings.mail,
+        "format": settings.webhook,
+        "webhook_host": receiver.webhook_host,
+        "ca_certificate": settings.ca_pem.as_deref().map(fingerprint),
+        "delivery": settings.delivery,
+        "secrets": receiver.secrets,
+        "changed_by": receiver.changed_by,
+        "changed_unix_ms": receiver.changed_unix_ms,
+    });
+
+    facts.topic(&receiver_topic(name)).add(name, name, &stored);
 }
 
 /// A name is part of a URL's path, and stands in brackets in the names of its addresses.

@@ -1,29 +1,41 @@
 //! Shows and changes off-site targets, their policies and their copies, for operators.
 
+mod condition;
 mod copies;
 pub(super) mod listing;
 pub(super) mod losses;
-mod policies;
+pub(super) mod policies;
+mod probes;
 mod pulls;
+mod search;
 mod settings;
+mod shown;
 pub(super) mod view;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use outrider_api as api;
 use outrider_proto::ids::TargetId;
-use outrider_proto::status::status;
-use outrider_proto::{error_code, rpc};
 use outrider_settings::target::TargetChanges;
-use outrider_state::offsite::{CopyUpdate, OffsiteRefusal, Target, TargetChange, TargetSettings};
-use outrider_state::{Command, Outcome, Refusal, State};
+use outrider_state::offsite::{CopyUpdate, OffsiteRefusal, Target, TargetChange};
+use outrider_state::{Change, Command, Outcome, Refusal, State};
 use tonic::Status;
 
 use self::settings::given;
+use super::access::approvals::ApprovalRole;
 use super::refusals::named;
 use super::{OperatorService, names};
-use crate::api::refused;
+use crate::api::{facts, refused};
+
+/// A new or changed target that has passed its test.
+pub(super) struct PlannedTarget {
+    pub(super) id: TargetId,
+    pub(super) change: TargetChange,
+    /// The identity of the request, if it needs a second operator.
+    pub(super) approval: Option<String>,
+    enrolment: Option<Change>,
+    pub(super) probe: Option<api::TargetProbe>,
+}
 
 impl OperatorService {
     pub fn list_targets(&self) -> api::TargetList {
@@ -37,6 +49,16 @@ impl OperatorService {
 
     pub fn show_target(&self, name: &str) -> Result<api::Target, Status> {
         let (id, _) = self.target(name)?;
+
+        // The facts are read first. If the answer is newer, a confirmation is refused.
+        let state = self.read(State::clone);
+        facts::decide(|facts| {
+            let Some(target) = state.offsite.targets.get(&id) else { return };
+            shown::stored_target(facts, id, target);
+            for policy in target.policies.keys() {
+                shown::stored_policy(facts, &state, target, policy);
+            }
+        })?;
 
         self.target_view(None, id)
             .ok_or_else(|| refusal(OffsiteRefusal::UnknownTarget(name.to_owned())))
@@ -72,6 +94,36 @@ impl OperatorService {
         request: api::NewTarget,
         allow_local: Option<bool>,
     ) -> Result<api::TargetChange, Status> {
+        let dry_run = request.dry_run;
+        let PlannedTarget { id, change, approval, enrolment, probe } =
+            self.plan_target(request, allow_local).await?;
+
+        let mut state = self.preview(id, &change)?;
+        if !dry_run {
+            self.change(id, change, approval.as_deref()).await?;
+        }
+        if let Some(change) = enrolment {
+            let _ = state.apply(Command { at_ms: self.now(), change: change.clone() });
+            if !dry_run {
+                self.propose(change).await?;
+            }
+        }
+
+        if probe.is_some() && !dry_run {
+            self.end_test_failure(id).await?;
+        }
+
+        let target = self.target_view(dry_run.then_some(state), id);
+        let needs_approval = dry_run && self.awaits_approval(approval.as_deref());
+        Ok(api::TargetChange { target, probe, needs_approval, copy_loss: None })
+    }
+
+    /// Checks and tests what [`Self::set_target`] then stores.
+    pub(super) async fn plan_target(
+        &self,
+        request: api::NewTarget,
+        allow_local: Option<bool>,
+    ) -> Result<PlannedTarget, Status> {
         let api::NewTarget { name, url, settings: mut changes, dry_run } = request;
         if let Some(node) = &mut changes.node {
             *node = self.read(|state| names::storage_spelling(state, node)).map_err(named)?;
@@ -87,6 +139,13 @@ impl OperatorService {
             (TargetId::random(), Target::default(), settings::new(name, &url, &changes)?)
         };
         let mut settings = settings::changed(&self.leader, id, base, &changes)?;
+        facts::decide(|facts| {
+            if url.is_empty() {
+                shown::stored_target(facts, id, &old);
+            }
+            shown::planned_target(facts, &settings, &changes);
+        })?;
+
         let (tested, repositories) =
             self.test_change((id, &mut settings), &old, &changes, allow_local, dry_run).await?;
 
@@ -99,21 +158,10 @@ impl OperatorService {
             enrolment = Some(TargetChange::Update { repository: identity.clone(), update }.of(id));
         }
 
-        let what = settings::weakening(id, &old, &settings, &changes);
+        let approval = settings::weakening(id, &old, &settings, &changes);
         let change = TargetChange::Set { settings: Box::new(settings), repositories };
-        let mut state = self.preview(id, &change)?;
-        if !dry_run {
-            self.change(id, change, what.as_deref()).await?;
-        }
-        if let Some(change) = enrolment {
-            let _ = state.apply(Command { at_ms: self.now(), change: change.clone() });
-            if !dry_run {
-                self.propose(change).await?;
-            }
-        }
-
         let probe = tested.map(|(probe, _)| (&probe).into());
-        Ok(api::TargetChange { target: self.target_view(Some(state), id), probe, copy_loss: None })
+        Ok(PlannedTarget { id, change, approval, enrolment, probe })
     }
 
     pub async fn remove_target(
@@ -121,26 +169,24 @@ impl OperatorService {
         name: &str,
         dry_run: bool,
     ) -> Result<api::TargetChange, Status> {
-        let (id, _) = self.target(name)?;
+        let (id, stored) = self.target(name)?;
         let target = self.target_view(None, id);
-        let copy_loss = Some(self.copy_loss(TargetChange::Remove.of(id))?);
+        let removal = TargetChange::Remove.of(id);
+        let copy_loss = self.copy_loss(removal.clone())?;
+        facts::decide(|facts| {
+            let name = &stored.settings.name;
+            let removed = serde_json::json!({ "policies": Vec::from_iter(stored.policies.keys()) });
+            facts.topic(&format!("removal of target {name}")).add(&id.to_string(), name, &removed);
+            self.read(|state| losses::state_facts(facts, state, &removal, &copy_loss));
+        })?;
 
+        let approval = format!("remove target {id}");
         if !dry_run {
-            self.change(id, TargetChange::Remove, Some(&format!("remove target {id}"))).await?;
+            self.change(id, TargetChange::Remove, Some(&approval)).await?;
         }
-        Ok(api::TargetChange { target, probe: None, copy_loss })
-    }
 
-    pub async fn test_target(&self, name: &str) -> Result<api::TargetProbe, Status> {
-        let (id, target) = self.target(name)?;
-        settings::refuse_reader(&target.settings, "tested")?;
-        self.note("test target", &target.settings.name).await?;
-
-        let (probe, _) = self
-            .probe((id, &target.settings), target.repositories.keys(), rpc::ProbeWork::default())
-            .await?;
-        self.leader.tell(|controllers, _| controllers.retry_target(id));
-        Ok((&probe).into())
+        let needs_approval = dry_run && self.awaits_approval(Some(&approval));
+        Ok(api::TargetChange { target, probe: None, needs_approval, copy_loss: Some(copy_loss) })
     }
 
     pub async fn run_target(
@@ -183,20 +229,26 @@ impl OperatorService {
     fn target_view(&self, planned: Option<State>, id: TargetId) -> Option<api::Target> {
         let activity = self.leader.ask(|controllers, cx| controllers.target_activity(id, cx));
         let state = planned.unwrap_or_else(|| self.read(State::clone));
-        Some(view::target(&state, id, state.offsite.targets.get(&id)?, activity))
+        let target = state.offsite.targets.get(&id)?;
+
+        let view = view::target(&state, id, target, activity);
+        Some(condition::with_condition(view, target, self.now()))
     }
 
     /// The state as it would be after a change.
     fn preview(&self, id: TargetId, change: &TargetChange) -> Result<State, Status> {
-        let mut state = self.read(State::clone);
-        match state.apply(Command { at_ms: self.now(), change: change.clone().of(id) }) {
-            Outcome::Refused(refusal) => Err(refused(&refusal)),
-            _ => Ok(state),
-        }
+        applied(self.read(State::clone), change.clone().of(id), self.now())
+    }
+
+    /// Whether [`Self::change`] would only ask a second operator.
+    fn awaits_approval(&self, approval: Option<&str>) -> bool {
+        approval.is_some_and(|identity| {
+            !matches!(self.approval_role(identity), Ok(None | Some(ApprovalRole::Approves { .. })))
+        })
     }
 
     /// Makes a change. `approval` identifies a request that weakens protection.
-    async fn change(
+    pub(super) async fn change(
         &self,
         id: TargetId,
         change: TargetChange,
@@ -211,74 +263,12 @@ impl OperatorService {
         let _ = self.leader.back_up_state(Duration::ZERO).await;
         Ok(())
     }
+}
 
-    /// Has a storage node test a target. Also returns the identity of the folder or disk.
-    async fn probe(
-        &self,
-        target: (TargetId, &TargetSettings),
-        repositories: impl IntoIterator<Item = &String>,
-        work: rpc::ProbeWork,
-    ) -> Result<(rpc::TargetProbe, String), Status> {
-        let name = &target.1.name;
-        let failed = |why: String| {
-            status(&error_code::TARGET_FAILED, format!("target {name:?} failed its test: {why}"))
-        };
-        let outcome = self
-            .leader
-            .probe_target(target, repositories.into_iter().cloned().collect(), work)
-            .await;
-        let outcome = outcome.map_err(|error| failed(error.to_string()))?;
-        match outcome.probe {
-            Some(probe) => Ok((probe, outcome.repository)),
-            None => Err(failed(outcome.failure)),
-        }
-    }
-
-    /// Tests the target if the change affects how it is reached, and finds its repositories.
-    /// The test comes with the identity of its folder or disk.
-    async fn test_change(
-        &self,
-        (id, settings): (TargetId, &mut TargetSettings),
-        old: &Target,
-        changes: &TargetChanges,
-        allow_local: Option<bool>,
-        dry_run: bool,
-    ) -> Result<(Option<(rpc::TargetProbe, String)>, BTreeSet<String>), Status> {
-        // A folder that was a target before is empty only while it is not mounted.
-        let was_target =
-            self.read(|state| state.offsite.histories.values().any(|it| it.url == settings.url));
-        let allow_local = allow_local.or(was_target.then_some(false));
-        let known_points = settings::expected_points(old, settings);
-        let work = rpc::ProbeWork { dry_run, allow_local, disks: String::new(), known_points };
-        let mut repositories =
-            settings::remaining_repositories(old, given(changes.forget_disk.as_ref()))?;
-        let added_disk = given(changes.add_disk.as_ref());
-        let tested = if settings.reader().is_some() {
-            return Ok((None, [String::new()].into()));
-        } else if !added_disk.is_empty() {
-            let folder = TargetSettings { url: added_disk.to_owned(), ..settings.clone() };
-            let work = rpc::ProbeWork { disks: settings.url.clone(), ..work };
-            let (probe, identity) = self.probe((id, &folder), [], work).await?;
-            // It has to be found again, on the same node.
-            settings.node.clone_from(&probe.node);
-            if !identity.is_empty() {
-                self.probe((id, settings), [&identity], rpc::ProbeWork::default()).await?;
-            }
-            (probe, identity)
-        } else if (!settings.has_disks() || settings.url != old.settings.url)
-            && settings::affects_access(&old.settings, settings)
-        {
-            self.probe((id, settings), &repositories, work).await?
-        } else {
-            return Ok((None, repositories));
-        };
-        let (probe, identity) = tested;
-        // Another node would find another folder, or none.
-        if !identity.is_empty() || settings.pulls() {
-            settings.node.clone_from(&probe.node);
-        }
-        repositories.insert(identity.clone());
-        Ok((Some((probe, identity)), repositories))
+fn applied(mut state: State, change: Change, at_ms: u64) -> Result<State, Status> {
+    match state.apply(Command { at_ms, change }) {
+        Outcome::Refused(refusal) => Err(refused(&refusal)),
+        _ => Ok(state),
     }
 }
 

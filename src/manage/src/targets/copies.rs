@@ -78,7 +78,7 @@ pub(super) async fn delete(
     json: bool,
 ) -> CommandResult {
     let endpoint = api::target_calls::delete_points().of(&target.name);
-    let request = api::DeleteCopiesRequest { point_ids: points, force };
+    let request = api::DeleteCopiesRequest { point_ids: points, force, dry_run: false };
     let reply = target.connection.open()?.call(endpoint, &request).await?;
     print(&reply, json);
     Ok(ExitCode::SUCCESS)

@@ -84,7 +84,9 @@ fn has_damage(target: &api::Target) -> bool {
 }
 
 fn is_repairing(target: &api::Target) -> bool {
-    has_damage(target) && (target.state == "working" || !target.failure.is_empty())
+    let has_failed_job = !target.failure.is_empty() && target.condition != "test-failed";
+
+    has_damage(target) && (target.state == "working" || has_failed_job)
 }
 
 /// Why the last maintenance has deleted no data in a place that can be reached.

@@ -16,7 +16,7 @@ pub(super) fn row(target: &api::Target) -> [String; 8] {
     [
         target.name.clone(),
         target.kind.clone(),
-        target.state.clone(),
+        api::text::condition(&target.condition).to_owned(),
         repositories().map(|r| r.points).sum::<u64>().to_string(),
         policies().map(|p| p.due_points).sum::<u64>().to_string(),
         bytes(repositories().map(|r| r.stored_bytes).sum()),
@@ -47,13 +47,31 @@ pub(super) fn settings(target: &api::Target) -> Fields {
         ("verification", verification),
         ("time zone", or_dash(&target.zone)),
     ]);
+
+    let ca_count = target.ca_pem.matches("BEGIN CERTIFICATE").count();
+    let optional = [
+        ("only on node", target.required_node.clone()),
+        ("proxy", target.proxy.clone()),
+        ("CA certificates", if ca_count > 0 { ca_count.to_string() } else { String::new() }),
+        ("pull identity", target.pull_identity.clone()),
+    ];
+    fields.extend(optional.into_iter().filter(|(_, value)| !value.is_empty()));
+    if target.min_billed_age_ms > 0 {
+        fields.push(("min billed age", duration(target.min_billed_age_ms)));
+    }
     fields
 }
 
 pub(super) fn target(target: &api::Target) -> Fields {
     let mut fields = settings(target);
-    fields.extend([("state", target.state.clone()), ("storage node", or_dash(&target.node))]);
-    fields.extend((!target.failure.is_empty()).then(|| ("failure", target.failure.clone())));
+    fields.push(("state", api::text::condition(&target.condition).to_owned()));
+    fields.push(("storage node", or_dash(&target.node)));
+    if !target.failure.is_empty() {
+        fields.push(("failure", target.failure.clone()));
+    }
+    if !target.condition_why.is_empty() && target.condition_why != target.failure {
+        fields.push(("because", target.condition_why.clone()));
+    }
     for repository in &target.repositories {
         if target.kind == "disks" {
             let connected = if repository.connected { ", connected" } else { "" };
@@ -212,6 +230,7 @@ fn duration(ms: u64) -> String {
 fn bandwidth(rules: &[String]) -> String {
     let described = |rule: &String| match rule.rsplit('=').next().map(quantity::rate) {
         Some(Ok(0)) => format!("{rule}, which pauses"),
+        Some(Ok(_)) if rule.ends_with("bit/s") => rule.clone(),
         Some(Ok(rate)) => format!("{rule}, which is {}", quantity::rate_words(rate)),
         _ => rule.clone(),
     };

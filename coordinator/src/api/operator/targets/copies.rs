@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use outrider_api as api;
 use outrider_proto::error_code;
-use outrider_proto::ids::PointId;
+use outrider_proto::ids::{PointId, TargetId};
 use outrider_proto::risk::Risk;
 use outrider_proto::status::status;
 use outrider_proto::target::Usage;
@@ -15,12 +15,12 @@ use outrider_state::{Change, Refusal, State};
 use tonic::Status;
 
 use super::settings::{invalid, refuse_reader};
-use super::{listing, refusal};
+use super::{listing, refusal, shown};
 use crate::api::operator::names::NameError;
 use crate::api::operator::points::imports::ImportSource;
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names};
-use crate::api::refused;
+use crate::api::{facts, refused};
 
 impl OperatorService {
     pub async fn delete_copies(
@@ -37,7 +37,37 @@ impl OperatorService {
                 "name at least one recovery point; `outrider target points` shows them",
             ));
         }
-        for id in &points {
+        self.check_copy_deletion(id, &points).await?;
+
+        let before = self.read(State::clone);
+        let deleted = with_unneeded_log(&before, &target, &points)?;
+        let listed = listing::of_points(&before, &target, &deleted);
+        facts::decide(|facts| shown::copies(facts, &format!("deletion on {id}"), &listed.points))?;
+        check_foreign_holds(&before, &target, &points, request.force)?;
+
+        let approval = format!("delete {points:?} on target {id}");
+        if request.dry_run {
+            let needs_approval = self.awaits_approval(Some(&approval));
+            return Ok(api::OffsitePointList { needs_approval, ..listed });
+        }
+
+        let change = TargetChange::DeleteCopies { points: deleted.iter().copied().collect() };
+        let state = self.preview(id, &change)?;
+        self.change(id, change, Some(&approval)).await?;
+        let target = state.offsite.targets.get(&id).unwrap_or(&target);
+        Ok(listing::of_points(&state, target, &deleted))
+    }
+
+    /// Refuses to delete a copy that is held, or is the last clean one.
+    pub(in crate::api::operator) async fn check_copy_deletion(
+        &self,
+        target_id: TargetId,
+        points: &BTreeSet<PointId>,
+    ) -> Result<(), Status> {
+        let target = self.read(|state| state.offsite.targets.get(&target_id).cloned());
+        let target = target.unwrap_or_default();
+
+        for id in points {
             let is_intact = target.copies_of(*id).any(|(_, it, _)| !it.damaged.contains(id));
             let hold = self.read(|state| state.verdict(id).hold);
             if is_intact && !hold.is_empty() {
@@ -48,16 +78,7 @@ impl OperatorService {
                 return Err(status(&error_code::TARGET_REFUSED, message));
             }
         }
-        self.spare_clean_copies(id, &points).await?;
-        self.read_copy(|state| check_foreign_holds(state, &target, &points, request.force))?;
-
-        let what = format!("delete {points:?} on target {id}");
-        let points = self.read_copy(|state| with_unneeded_log(state, &target, points))?;
-        let change = TargetChange::DeleteCopies { points: points.iter().copied().collect() };
-        let state = self.preview(id, &change)?;
-        self.change(id, change, Some(&what)).await?;
-        let target = state.offsite.targets.get(&id).unwrap_or(&target);
-        Ok(listing::of_points(&state, target, &points))
+        self.spare_clean_copies(target_id, points).await
     }
 
     pub async fn retrieve_point(
@@ -100,6 +121,10 @@ impl OperatorService {
                 }
             }
         }
+
+        let listed = listing::of_points(&state, &target, &[point].into()).points;
+        facts::decide(|facts| shown::copies(facts, &format!("retrieval from {id}"), &listed))?;
+
         if !request.dry_run {
             let all = log.iter().chain([&point]);
             let mut changes =
@@ -116,7 +141,7 @@ impl OperatorService {
             self.leader.tell(|controllers, _| controllers.retry_target(id));
         }
         Ok(api::RetrievalPlan {
-            point: listing::of_points(&state, &target, &[point].into()).points.into_iter().next(),
+            point: listed.into_iter().next(),
             estimate: Some(Usage::estimate_read(bytes).into()),
             log_point_ids: log.iter().map(ToString::to_string).collect(),
         })
@@ -146,7 +171,7 @@ fn check_foreign_holds(
 fn with_unneeded_log(
     state: &State,
     target: &Target,
-    points: BTreeSet<PointId>,
+    points: &BTreeSet<PointId>,
 ) -> Result<BTreeSet<PointId>, Status> {
     let (mut freed, mut needed) = (BTreeSet::new(), BTreeSet::new());
     for repository in target.repositories.values() {
@@ -166,7 +191,7 @@ fn with_unneeded_log(
         return Err(status(&error_code::TARGET_REFUSED, message));
     }
     freed.retain(|id| !needed.contains(id) && state.verdict(id).hold.is_empty());
-    Ok(&points | &freed)
+    Ok(points | &freed)
 }
 
 /// A copy by the beginning of its id.

@@ -3,15 +3,16 @@
 //! Whether a copy has expired follows from all copies of its VM. So pages are in the order of the
 //! VMs: each applies retention to a few histories, and not to all.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_api as api;
 use outrider_proto::ids::{PointId, VmKey};
 use outrider_proto::letter_case;
 use outrider_state::State;
-use outrider_state::offsite::{CopyCatalogue, Target};
+use outrider_state::offsite::{CopyCatalogue, RetrievalEnd, Target};
 use tonic::Status;
 
+use super::search;
 use super::settings::invalid;
 use crate::api::operator::{OperatorService, names};
 
@@ -27,6 +28,15 @@ impl OperatorService {
         let (_, target) = self.target(target)?;
 
         self.read_copy(|state| match (query.limit, &query.after) {
+            _ if !query.points.is_empty() => {
+                let ids = query.points.split(',').filter_map(|id| id.parse().ok()).collect();
+                Ok(of_points(state, &target, &ids))
+            }
+            (_, None) if query.newest_first => Ok(search::page(state, &target, query)),
+            _ if query.newest_first => Err(invalid("`newest_first` takes `offset`, not `after`")),
+            _ if query.damaged || !query.search.is_empty() || query.offset.is_some() => {
+                Err(invalid("`search`, `damaged` and `offset` need `newest_first=true`"))
+            }
             (None, None) => Ok(of_vm(state, &target, &query.vm)),
             _ => page(state, &target, query),
         })
@@ -59,11 +69,7 @@ pub(crate) fn page(
     target: &Target,
     query: &api::OffsitePointQuery,
 ) -> Result<api::OffsitePointList, Status> {
-    let size = query
-        .limit
-        .filter(|limit| *limit > 0)
-        .unwrap_or(api::MAX_PAGE_SIZE)
-        .min(api::MAX_PAGE_SIZE);
+    let size = page_size(query);
     let after = query.after.as_deref().map(parse_cursor).transpose()?;
 
     let catalogues = matching(state, target, &query.vm);
@@ -75,7 +81,15 @@ pub(crate) fn page(
     let has_more = positions.len() > size;
     let positions = BTreeSet::from_iter(positions.into_iter().take(size));
     let next = positions.last().filter(|_| has_more).map(|(vm, id)| format!("{id}/{vm}"));
-    Ok(api::OffsitePointList { points: rows(state, target, &positions), next })
+    Ok(api::OffsitePointList {
+        points: rows(state, target, &positions),
+        next,
+        ..Default::default()
+    })
+}
+
+pub(super) fn page_size(query: &api::OffsitePointQuery) -> usize {
+    query.limit.filter(|limit| *limit > 0).unwrap_or(api::MAX_PAGE_SIZE).min(api::MAX_PAGE_SIZE)
 }
 
 fn parse_cursor(text: &str) -> Result<(VmKey, PointId), Status> {
@@ -85,7 +99,7 @@ fn parse_cursor(text: &str) -> Result<(VmKey, PointId), Status> {
 }
 
 /// The copies of the VMs with this name or id in each repository; all if it is empty.
-fn matching(state: &State, target: &Target, vm: &str) -> Vec<CopyCatalogue> {
+pub(super) fn matching(state: &State, target: &Target, vm: &str) -> Vec<CopyCatalogue> {
     let catalogues = || target.repositories.values().map(|repository| &repository.copies);
     if vm.is_empty() {
         return catalogues().cloned().collect();
@@ -134,6 +148,7 @@ fn rows(
         expired.extend(ids.into_iter().map(|id| (identity, id)));
     }
 
+    let by_time = points_by_time(state, &vms);
     let mut points = Vec::new();
     for (vm, id) in positions {
         let own_copies = target.copies_of(*id).filter(|(.., copy)| copy.vm == **vm);
@@ -146,6 +161,10 @@ fn rows(
                 "kept"
             };
             let verdict = state.copy_verdict(target, repository, id);
+            let candidates =
+                [Some(*id), retrieved_as(target, id), by_time.get(&(*vm, copy.taken_ms)).copied()];
+            let in_fabric =
+                candidates.into_iter().flatten().find(|id| state.points.contains_key(id));
 
             points.push(api::OffsitePoint {
                 point_id: id.to_string(),
@@ -157,7 +176,8 @@ fn rows(
                 immutable_until_unix_ms: copy.immutable_until_ms,
                 stored_bytes: copy.stored_bytes,
                 policies: copy.policies.iter().cloned().collect(),
-                in_fabric: state.points.contains_key(id),
+                in_fabric: in_fabric.is_some(),
+                fabric_point_id: in_fabric.map(|id| id.to_string()).unwrap_or_default(),
                 suspicion: verdict.suspicion,
                 hold: verdict.hold,
                 disk_label: target.disk_label(identity).to_owned(),
@@ -165,6 +185,26 @@ fn rows(
         }
     }
     points
+}
+
+/// The fabric's points of these VMs. An imported point has a new id, but the time of its copy.
+fn points_by_time<'k>(
+    state: &State,
+    vms: &BTreeSet<&'k VmKey>,
+) -> BTreeMap<(&'k VmKey, u64), PointId> {
+    let mut by_time = BTreeMap::new();
+    for vm in vms {
+        let points = state.workloads.instances(vm).iter().flat_map(|key| state.points.of(key));
+        by_time.extend(points.map(|point| ((*vm, point.taken_ms), point.id)));
+    }
+    by_time
+}
+
+fn retrieved_as(target: &Target, copy: &PointId) -> Option<PointId> {
+    match target.retrievals.get(copy)?.end {
+        Some(RetrievalEnd::Done(id)) => Some(id),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -208,7 +248,8 @@ mod tests {
         vm: &str,
         limit: usize,
     ) -> Vec<Vec<api::OffsitePoint>> {
-        let mut query = api::OffsitePointQuery { vm: vm.into(), limit: Some(limit), after: None };
+        let mut query =
+            api::OffsitePointQuery { vm: vm.into(), limit: Some(limit), ..Default::default() };
         let mut pages = Vec::new();
         loop {
             let answer = page(state, target, &query).expect("a page");
@@ -240,6 +281,29 @@ mod tests {
         let of_second = pages(&state, &target, "vm2", 3).concat();
         assert_eq!(of_second.len(), 8);
         assert!(of_second.iter().all(|point| point.vm_name == "vm2"));
+    }
+
+    #[test]
+    fn a_search_by_part_of_a_name_reaches_each_copy_once_and_the_newest_first() {
+        let state = State::default();
+        let target = two_disks(12, 3);
+        let found = |offset| {
+            let query = api::OffsitePointQuery {
+                search: "M1".into(),
+                limit: Some(5),
+                offset: Some(offset),
+                ..Default::default()
+            };
+            search::page(&state, &target, &query)
+        };
+
+        let points = Vec::from_iter((0..30).step_by(5).flat_map(|offset| found(offset).points));
+        assert!(points.is_sorted_by_key(|point| std::cmp::Reverse(point.taken_unix_ms)));
+        assert_eq!(found(usize::MAX).total, Some(24));
+
+        let mut expected = of_vm(&state, &target, "");
+        expected.points.retain(|point| point.vm_name.starts_with("vm1"));
+        assert_eq!(api::OffsitePointList::oldest_first(points), expected);
     }
 
     #[test]

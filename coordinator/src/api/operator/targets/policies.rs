@@ -1,5 +1,7 @@
 //! Adds, changes, runs and removes copy policies, and estimates what they cost.
 
+use std::collections::BTreeSet;
+
 use outrider_api as api;
 use outrider_proto::ids::{GroupId, PointId, TargetId};
 use outrider_proto::target::Usage;
@@ -14,7 +16,8 @@ use outrider_state::points::Point;
 use tonic::Status;
 
 use super::settings::{invalid, timed_rules};
-use super::{losses, refusal, view};
+use super::{applied, losses, refusal, shown, view};
+use crate::api::facts;
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names};
 
@@ -24,20 +27,85 @@ const DEFAULT_HOLD_MS: u64 = 14 * DAY_MS;
 const ESTIMATE_DAYS: u64 = 7;
 
 /// The name of a copy policy, with the target that has it or is to get it.
-pub(super) struct NamedPolicy {
+pub(in crate::api::operator) struct NamedPolicy {
     pub(super) name: String,
     pub(super) target_id: TargetId,
     pub(super) target: Target,
 }
 
+/// New settings of a copy policy that have passed all checks.
+pub(in crate::api::operator) struct PlannedPolicy {
+    change: TargetChange,
+    /// The identity of the request, if it needs a second operator.
+    pub(in crate::api::operator) approval: Option<String>,
+    pub(in crate::api::operator) after: State,
+}
+
 impl NamedPolicy {
-    pub(super) fn find(state: &State, name: &str) -> Result<Self, Status> {
+    /// A policy that this target is to get.
+    pub(in crate::api::operator) fn new(
+        state: &State,
+        name: String,
+        target: &str,
+    ) -> Result<Self, Status> {
+        if target.is_empty() {
+            return Err(invalid("a new copy policy needs its `target`"));
+        }
+        if state.offsite.find_policy(&name).is_some() {
+            return Err(refusal(OffsiteRefusal::PolicyExists(name)));
+        }
+
+        let target = names::target_spelling(state, target).map_err(named)?;
+        match state.offsite.find(&target) {
+            Some((target_id, target)) => Ok(Self { name, target_id, target: target.clone() }),
+            None => Err(refusal(OffsiteRefusal::UnknownTarget(target))),
+        }
+    }
+
+    pub(in crate::api::operator) fn find(state: &State, name: &str) -> Result<Self, Status> {
         let name = names::copy_policy_spelling(state, name).map_err(named)?;
         let Some((target_id, target, _)) = state.offsite.find_policy(&name) else {
             return Err(refusal(OffsiteRefusal::UnknownPolicy(name)));
         };
 
         Ok(Self { name, target_id, target: target.clone() })
+    }
+
+    pub(in crate::api::operator) fn plan(
+        &self,
+        before: &State,
+        changes: CopyPolicyChanges,
+        now: u64,
+    ) -> Result<PlannedPolicy, Status> {
+        let Self { name, target_id: id, target } = self;
+        let old = target.policies.get(name).map(|policy| &policy.settings);
+        let mut base = old.cloned().map_or_else(|| new(name), Ok)?;
+        if let Some(group) = &changes.group {
+            base.group = find_group(before, target, group)?;
+        }
+        let settings = changed(base, changes, target, now)?;
+        let approval = old.filter(|old| is_weaker(&settings, old, before)).map(|_| {
+            let undated = CopyPolicySettings { from_ms: 0, ..settings.clone() };
+            format!("change copy policy {name:?} to {undated:?}")
+        });
+
+        let next_run_ms = next_run(&settings, target, now)?;
+        let set = |points| {
+            let (name, settings) = (name.clone(), settings.clone());
+            TargetChange::SetPolicy { name, settings, next_run_ms, points }
+        };
+        let unqueued = applied(before.clone(), set(Vec::new()).of(*id), now)?.unqueued_points();
+        let change = set(unqueued_of(&unqueued, *id, name));
+
+        let after = applied(before.clone(), change.clone().of(*id), now)?;
+        Ok(PlannedPolicy { change, approval, after })
+    }
+
+    /// The number of copies that expire in `after`, and do not in `before`.
+    pub(in crate::api::operator) fn newly_expiring(&self, before: &State, after: &State) -> usize {
+        let Some(planned) = after.offsite.targets.get(&self.target_id) else { return 0 };
+
+        expired_copies(after, planned).difference(&expired_copies(before, &self.target)).count()
     }
 }
 
@@ -47,15 +115,8 @@ impl OperatorService {
         request: api::NewCopyPolicy,
     ) -> Result<api::CopyPolicyChange, Status> {
         let api::NewCopyPolicy { name, target, group, settings: mut changes, dry_run } = request;
-        if target.is_empty() {
-            return Err(invalid("a new copy policy needs its `target`"));
-        }
-        if self.read(|state| state.offsite.find_policy(&name).is_some()) {
-            return Err(refusal(OffsiteRefusal::PolicyExists(name)));
-        }
+        let policy = self.read(|state| NamedPolicy::new(state, name, &target))?;
 
-        let (target_id, target) = self.target(&target)?;
-        let policy = NamedPolicy { name, target_id, target };
         changes.group.get_or_insert(group);
         self.set_copy_policy(&policy, changes, dry_run).await
     }
@@ -81,56 +142,56 @@ impl OperatorService {
         let change = TargetChange::RemovePolicy { name: name.clone() };
         let after = self.preview(target_id, &change)?;
         let copy_loss = losses::between(&before, &after);
+        facts::decide(|facts| {
+            shown::policy_removal(facts, &before, &target, &name);
+            losses::state_facts(facts, &before, &change.clone().of(target_id), &copy_loss);
+        })?;
 
+        let approval = format!("remove copy policy {name:?}");
         if !dry_run {
-            self.change(target_id, change, Some(&format!("remove copy policy {name:?}"))).await?;
+            self.change(target_id, change, Some(&approval)).await?;
         }
 
         let expiring = |repository| after.expired_copies(&target, repository, |_| false).len();
         let expiring = target.repositories.values().map(expiring).sum();
-        Ok(answer(&before, &target, &name, expiring, copy_loss, self.now()))
+        Ok(api::CopyPolicyChange {
+            needs_approval: dry_run && self.awaits_approval(Some(&approval)),
+            ..answer(&before, &target, &name, expiring, copy_loss, self.now())
+        })
     }
 
     async fn set_copy_policy(
         &self,
-        NamedPolicy { name, target_id: id, target }: &NamedPolicy,
+        policy: &NamedPolicy,
         changes: CopyPolicyChanges,
         dry_run: bool,
     ) -> Result<api::CopyPolicyChange, Status> {
+        let NamedPolicy { name, target_id: id, target } = policy;
         let before = self.read(State::clone);
         let now = self.now();
         let may_reduce_protection = changes.reduce_protection;
 
-        let old = target.policies.get(name).map(|policy| &policy.settings);
-        let mut base = old.cloned().map_or_else(|| new(name), Ok)?;
-        if let Some(group) = &changes.group {
-            base.group = find_group(&before, target, group)?;
-        }
-        let settings = changed(base, changes, target, now)?;
-        let approval = old.filter(|old| is_weaker(&settings, old, &before)).map(|_| {
-            let undated = CopyPolicySettings { from_ms: 0, ..settings.clone() };
-            format!("change copy policy {name:?} to {undated:?}")
-        });
-
-        let next_run_ms = next_run(&settings, target, now)?;
-        let set = |points| {
-            let (name, settings) = (name.clone(), settings.clone());
-            TargetChange::SetPolicy { name, settings, next_run_ms, points }
-        };
-        let unqueued = self.preview(*id, &set(Vec::new()))?.unqueued_points();
-        let change = set(unqueued_of(&unqueued, *id, name));
-
-        let after = self.preview(*id, &change)?;
+        let PlannedPolicy { change, approval, after } = policy.plan(&before, changes, now)?;
         let copy_loss = losses::between(&before, &after);
+        let planned = NamedPolicy::find(&after, name)?.target;
+        let expiring = expired_copies(&after, &planned);
+        let newly_expiring = policy.newly_expiring(&before, &after);
+        facts::decide(|facts| {
+            shown::stored_policy(facts, &before, target, name);
+            shown::planned_policy(facts, &after, &planned, name, newly_expiring);
+            losses::state_facts(facts, &before, &change.clone().of(*id), &copy_loss);
+        })?;
+
         if !dry_run {
             api::check_losses(&api::describe_losses(&copy_loss), may_reduce_protection)?;
             self.change(*id, change, approval.as_deref()).await?;
         }
 
-        let target = NamedPolicy::find(&after, name)?.target;
-        let expiring = |repository| after.expired_copies(&target, repository, |_| true).len();
-        let expiring = target.repositories.values().map(expiring).sum();
-        Ok(answer(&after, &target, name, expiring, copy_loss, now))
+        Ok(api::CopyPolicyChange {
+            newly_expiring: newly_expiring as u64,
+            needs_approval: dry_run && self.awaits_approval(approval.as_deref()),
+            ..answer(&after, &planned, name, expiring.len(), copy_loss, now)
+        })
     }
 
     /// Makes all queues due, with all that the policies ask for and the latest point of each VM.
@@ -176,7 +237,18 @@ fn answer(
         first_copy: Some(estimate_queue(state, target, policy).into()),
         daily: Some(estimate_day(state, policy.settings.group, now).into()),
         copy_loss: Some(copy_loss),
+        ..api::CopyPolicyChange::default()
     }
+}
+
+/// The copies that no policy keeps, each with the identity of its repository.
+fn expired_copies(state: &State, target: &Target) -> BTreeSet<(String, PointId)> {
+    let mut expired = BTreeSet::new();
+    for (identity, repository) in &target.repositories {
+        let ids = state.expired_copies(target, repository, |_| true);
+        expired.extend(ids.into_iter().map(|id| (identity.clone(), id)));
+    }
+    expired
 }
 
 fn new(name: &str) -> Result<CopyPolicySettings, Status> {

@@ -22,7 +22,7 @@ pub(super) fn target(
         Ok(TargetUrl::Disks(_)) => "disks",
         Ok(TargetUrl::Folder(_)) | Err(_) => "folder",
     };
-    let condition = if activity.is_failing {
+    let work = if activity.is_failing {
         "failing"
     } else if activity.is_paused {
         "paused"
@@ -45,15 +45,20 @@ pub(super) fn target(
         name: settings.name.clone(),
         url: settings.url.clone(),
         kind: kind.to_owned(),
-        state: condition.to_owned(),
+        state: work.to_owned(),
+        required_node: settings.node.clone(),
         has_credentials: settings.credentials.is_some(),
+        proxy: settings.proxy.clone(),
+        ca_pem: settings.ca_pem.clone(),
         immutable_for_ms: settings.immutable_for_ms,
         min_billed_age_ms: settings.min_billed_age_ms,
         bandwidth: crate::spellings::written_limits(&settings.bandwidth),
+        bandwidth_words: crate::spellings::limits_in_words(&settings.bandwidth),
         zone: settings.zone.clone(),
         verify_every_ms: settings.verify_every_ms,
         verify_percent: settings.verify_percent,
         pull_from: settings.pull_from.clone(),
+        pull_identity: settings.pull_identity.clone(),
         repositories: repositories.collect(),
         policies: target.policies.iter().map(|(name, p)| policy(state, target, name, p)).collect(),
         copy_loss: Some(super::losses::of_target(state, id)),
@@ -69,6 +74,7 @@ pub(super) fn target(
         is_starting: activity.is_starting,
         node: activity.node,
         jobs: activity.jobs,
+        ..api::Target::default()
     }
 }
 

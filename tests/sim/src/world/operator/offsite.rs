@@ -74,7 +74,8 @@ impl World {
     }
 
     pub(super) async fn delete_copy(&self, point: PointId) -> Result<(), Status> {
-        let request = api::DeleteCopiesRequest { force: true, point_ids: vec![point.to_string()] };
+        let point_ids = vec![point.to_string()];
+        let request = api::DeleteCopiesRequest { point_ids, force: true, dry_run: false };
         self.order(async move |it| it.delete_copies(BUCKET, request).await).await
     }
 }
