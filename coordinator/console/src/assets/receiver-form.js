@@ -1,7 +1,7 @@
 // The form for a mail server or a webhook. Saving it also sends a test message.
 
-import { Failure, ask } from "./api.js";
-import { dialog } from "./dialog.js";
+import { Failure, ask, askToEdit } from "./api.js";
+import { confirm, dialog } from "./dialog.js";
 import { alternatives, certificate, pair, secret } from "./fieldsets.js";
 import { check, choice, lines, request, text } from "./form.js";
 import { duration } from "./format.js";
@@ -11,6 +11,7 @@ import "./texts/notifications.js";
 
 const MINUTE = 60000;
 const REPORTS = { "daily at 08:00": "receiver.daily", "mon at 08:00": "receiver.weekly" };
+const OPTIONAL_SECRETS = { signing_key: "receiver.signingKey", oauth_client_secret: "receiver.clientSecret", oauth_refresh_token: "receiver.refreshToken" };
 export const FORMATS = { full: "Slack, Mattermost, Rocket.Chat, JSON", teams: "Microsoft Teams", text: "Google Chat", discord: "Discord" };
 
 /** A field whose entries are separated by commas. */
@@ -54,17 +55,51 @@ function webhookFields(/** @type {Api.ReceiverSettings} */ { webhook }, has) {
   return { main: [url.element, format.element], rare: key.element, fields: () => [url, format, key] };
 }
 
-/** The names of the receivers whose test message failed when this page saved them. */
-export const untested = new Set();
+/** `stored`, with the values that differ between `before` and `after`. */
+function withChanges(stored, before, after) {
+  if (JSON.stringify(before) === JSON.stringify(after)) return stored;
+  if (after?.constructor !== Object) return after;
 
-/** Adds a receiver of the kind "mail" or "webhook", or changes `stored`. */
-export async function editReceiver(kind, /** @type {Api.StoredAlertReceiver} */ stored = null, takenNames = []) {
+  const keys = Object.keys({ ...before, ...after });
+  return { ...stored, ...Object.fromEntries(keys.map((key) => [key, withChanges(stored?.[key], before?.[key], after[key])])) };
+}
+
+const storedIn = (/** @type {Api.AlertReceivers} */ all, name) => all.stored.find((one) => one.name === name);
+
+/** The receiver of this name, and the answer that a change of it confirms. */
+async function openReceiver(name) {
+  const opened = await askToEdit("/alerts");
+  const stored = storedIn(opened, name);
+  if (!stored) throw new Error(t("receiver.gone", { name }));
+  return { opened, stored };
+}
+
+export async function removeReceiver(name) {
+  const { opened } = await openReceiver(name);
+  const submit = () => ask("DELETE", `/alerts/receivers/${encodeURIComponent(name)}`, undefined, opened);
+  return confirm({ title: t("receiver.removeTitle", { name }), text: t("receiver.removeText"), name, yes: t("receiver.remove"), submit });
+}
+
+/** Adds a receiver of the kind "mail" or "webhook". */
+export async function addReceiver(kind) {
+  const all = await ask("GET", "/alerts");
+  let name = kind;
+  for (let n = 2; storedIn(all, name); n += 1) name = `${kind} ${n}`;
+  return receiverForm(kind, name);
+}
+
+export async function editReceiver(name) {
+  const { opened, stored } = await openReceiver(name);
+  return receiverForm(stored.settings.mail ? "mail" : "webhook", name, opened);
+}
+
+/** Without `opened`, the receiver is new. */
+async function receiverForm(kind, proposed, /** @type {Api.AlertReceivers} */ opened = null) {
+  const stored = opened && storedIn(opened, proposed);
   const settings = stored?.settings ?? { delivery: {} };
   const { delivery } = settings;
   const own = (kind === "mail" ? mailFields : webhookFields)(settings, (name) => stored?.secrets.includes(name));
-  let proposed = kind;
-  for (let n = 2; takenNames.includes(proposed); n += 1) proposed = `${kind} ${n}`;
-  const name = text("name", t("name"), stored?.name ?? proposed, { required: true, maxlength: 100, readonly: Boolean(stored) });
+  const name = text("name", t("name"), proposed, { required: true, maxlength: 100, readonly: Boolean(stored) });
   const rules = [...new Set(["", ...Object.keys(REPORTS), delivery.report ?? ""])];
   const report = choice("settings.delivery.report", t("receiver.report"), delivery.report ?? "", rules.map((rule) => [rule, REPORTS[rule] ? t(REPORTS[rule]) : rule || t("never")]));
   const events = [check("settings.delivery.restores", t("receiver.restores"), delivery.restores), check("settings.delivery.test_restores", t(kind === "mail" ? "receiver.testsWithScreenshot" : "receiver.tests"), delivery.test_restores), check("settings.delivery.monthly_report", t("receiver.monthly"), delivery.monthly_report)];
@@ -74,20 +109,41 @@ export async function editReceiver(kind, /** @type {Api.StoredAlertReceiver} */ 
   const quiet = lines("settings.delivery.quiet", t("receiver.quiet"), delivery.quiet, { placeholder: "22:00-06:00" });
   const zone = text("settings.delivery.zone", t("receiver.zone"), stored ? (delivery.zone ?? "") : Intl.DateTimeFormat().resolvedOptions().timeZone, { placeholder: "UTC" });
   const ca = certificate("settings.ca_pem", settings.ca_pem ?? "");
+  const optional = Object.keys(OPTIONAL_SECRETS).filter((one) => stored?.secrets.includes(one));
+  const removals = optional.map((one) => check(one, t("receiver.removeSecret", { name: t(OPTIONAL_SECRETS[one]) })));
 
-  let exists = Boolean(stored);
-  const submit = async () => {
+  const read = () => {
     const body = request([name, ...own.fields(), report, ...events, only, quiet, zone, ca], true);
     body.settings.delivery = { ...body.settings.delivery, after_ms: Number(after.read()), digest_ms: Number(digest.read()) };
-    await ask("POST", "/alerts/receivers", { ...body, replace: exists });
-    exists = name.input.readOnly = true;
-    untested.add(body.name);
+    for (const one of removals.filter((removal) => removal.read())) body.secrets = { [one.path]: "", ...body.secrets };
+    return body;
+  };
+  let basis = opened;
+  let saved = read().settings;
+
+  // The coordinator replaces all settings. So those that were not touched are sent as they are now, and `basis` guards them.
+  const replace = async (body) => {
+    const now = storedIn(await ask("GET", "/alerts"), body.name);
+    if (!now) throw new Error(t("receiver.gone", { name: body.name }));
+    try {
+      await ask("POST", "/alerts/receivers", { ...body, settings: withChanges(now.settings, saved, body.settings), replace: true }, basis);
+    } catch (error) {
+      if (error.isOutdated && error.differences.length === 0) basis = await askToEdit("/alerts");
+      throw error;
+    }
+  };
+  const submit = async () => {
+    const body = read();
+    await (basis ? replace(body) : ask("POST", "/alerts/receivers", body));
+    saved = body.settings;
+    name.input.readOnly = true;
+    basis = await askToEdit("/alerts");
+
     const { receivers } = await ask("POST", "/alerts/test", { receiver: body.name });
     const failed = receivers.find((one) => one.error);
     if (failed) throw new Failure(0, { message: t("receiver.savedNotSent"), hint: `${failed.name}: ${failed.error}` });
-    untested.delete(body.name);
   };
-  const rare = folded(t("receiver.more"), pair(after, digest), only.element, pair(quiet, zone), ca.element, own.rare);
+  const rare = folded(t("receiver.more"), pair(after, digest), only.element, pair(quiet, zone), ca.element, own.rare, removals.map((one) => one.element));
   const title = stored?.name ?? t(kind === "mail" ? "receiver.addMail" : "receiver.addWebhook");
   if (await dialog({ title, content: [own.main, pair(name, report), events.map((one) => one.element), rare], yes: t("receiver.saveAndTest"), submit })) say(t("receiver.savedAndSent"));
 }

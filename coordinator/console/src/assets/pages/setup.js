@@ -2,20 +2,21 @@
 
 import { ask } from "../api.js";
 import { dialog } from "../dialog.js";
+import { addPolicy } from "../copy-policy-form.js";
 import { h } from "../dom.js";
 import { addHosts } from "../join.js";
 import { action, badge, copyable, filesLink, me, offers, pageTitle, prose, restoreLink, vmName, vmProblem, when } from "../parts.js";
-import { editReceiver, untested } from "../receiver-form.js";
+import { addReceiver } from "../receiver-form.js";
 import { confirmKit, saveKit } from "../recovery-kit.js";
 import { PRESETS } from "../retention-picker.js";
 import { definePage, frame } from "../routes.js";
 import { stepList } from "../steps.js";
-import { addTarget, editPolicy } from "../target-forms.js";
+import { addTarget } from "../target-forms.js";
 import { t } from "../texts.js";
 import "../texts/setup.js";
 import { testRestore } from "../vm-actions.js";
 
-/** @typedef {Api.SetupStatus & { overview: Api.Overview }} SetupData */
+/** @typedef {Api.SetupStatus & { overview: Api.Overview, alerts: Api.AlertReceivers }} SetupData */
 
 /** The group that one click creates. `setup.protectAllText` describes it. */
 const FIRST_GROUP = { name: "All VMs", name_patterns: ["*"], order: 1000, keep: PRESETS.standard };
@@ -56,14 +57,14 @@ function protect(/** @type {SetupData} */ { vms, groups, points, overview, group
     const choices = buttons(step(t("setup.protectAll"), protectAll, main), link("#/groups/new", t("setup.chooseVms")));
     return { content: [note(t("setup.protectWhy")), vms > 0 && choices, h("p", null, h("a", { href: "#/settings" }, t("setup.takeOver")))] };
   }
-  const running = overview.jobs_running > 0;
+  const running = overview.jobs_running + overview.jobs_pending > 0;
   const troubled = overview.vms.filter((vm) => !running || vm.condition === "failing").slice(0, 3);
   const trouble = (vm) => h("li", null, vmName(vm.vm, vm.name), vmProblem(vm));
   return {
     done: points > 0,
     aside: t("setup.protected", { n: overview.counts.protected, vms: overview.recovery?.vms ?? vms }),
     content: [
-      running && h("p", null, badge("busy", t("setup.running", { n: overview.jobs_running }))),
+      overview.jobs_running > 0 && h("p", null, badge("busy", t("setup.running", { n: overview.jobs_running }))),
       unbounded.map((name) => h("p", null, h("a", { href: `#/groups/${encodeURIComponent(name)}/edit` }, badge("warn", t("setup.keepsAll", { name }))))),
       troubled.length > 0 && h("ul", { class: "rows" }, troubled.map(trouble)),
       buttons(points === 0 && !running && step(t("backUp"), backUpGroups, main), link("#/jobs", t("jobs")), link("#/groups", t("groups"))),
@@ -74,7 +75,7 @@ function protect(/** @type {SetupData} */ { vms, groups, points, overview, group
 async function addCopies() {
   const { targets } = await ask("GET", "/targets");
   const target = targets.find((one) => one.pull_from.length === 0) ?? (await addTarget()).target;
-  return target && editPolicy(target);
+  return target && addPolicy(target);
 }
 
 function copies(/** @type {SetupData} */ { groups, vms, overview, copy_policies: policies, copied_vms: copied }, main) {
@@ -82,12 +83,12 @@ function copies(/** @type {SetupData} */ { groups, vms, overview, copy_policies:
   return { done: copied > 0, aside: t("setup.copied", { n: copied, vms: overview.recovery?.vms ?? vms }), content: buttons(link("#/targets", t("targets"), main)) };
 }
 
-function alerts(/** @type {SetupData} */ { receivers, overview }, main) {
-  if (receivers > 0 && (untested.size > 0 || overview.alarms.some(({ code }) => code === "alerts-failing"))) {
+function alerts(/** @type {SetupData} */ { receivers, alerts: all }, main) {
+  if (all.receivers.some(({ condition }) => condition !== "ready")) {
     return { content: [h("p", null, badge("bad", t("setup.alertsFail"))), buttons(link("#/notifications", t("notifications"), main))] };
   }
   if (receivers > 0) return { done: true, aside: t("setup.receivers", { n: receivers }), content: buttons(link("#/notifications", t("notifications"))) };
-  return { content: [note(t("setup.alertsWhy")), buttons(step(t("receiver.addMail"), () => editReceiver("mail"), main), step(t("receiver.addWebhook"), () => editReceiver("webhook")))] };
+  return { content: [note(t("setup.alertsWhy")), buttons(step(t("receiver.addMail"), () => addReceiver("mail"), main), step(t("receiver.addWebhook"), () => addReceiver("webhook")))] };
 }
 
 function restore(/** @type {SetupData} */ { restore_tested: done, overview }, main) {
@@ -108,10 +109,10 @@ const STEPS = [
 ];
 
 export const setup = definePage("setup", {
-  topics: ["hosts", "vms", "groups", "jobs", "points", "receivers", "targets"],
+  topics: ["hosts", "vms", "groups", "jobs", "points", "receivers", "targets", "alarms"],
   async load() {
-    const [status, overview] = await Promise.all([ask("GET", "/setup"), ask("GET", "/overview")]);
-    return { ...status, overview };
+    const [status, overview, receivers] = await Promise.all([ask("GET", "/setup"), ask("GET", "/overview"), ask("GET", "/alerts")]);
+    return { ...status, overview, alerts: receivers };
   },
   render(data) {
     let current = null;

@@ -54,4 +54,10 @@ addTexts({
   "receiver.inFile": ["From the configuration file", "Aus der Konfigurationsdatei", "来自配置文件"],
   "receiver.inFileText": ["Read-only here. They are set under [alerts] in the leading coordinator's coordinator.toml.", "Hier nur lesbar. Sie stehen unter [alerts] in der coordinator.toml des führenden Koordinators.", "此处只读。它们在主协调器的 coordinator.toml 的 [alerts] 中设置。"],
   "receiver.monthly": ["Also send each month's report", "Auch den Bericht jedes Monats senden", "同时发送每月报告"],
+  "receiver.sendsMonthly": ["Monthly report", "Monatsbericht", "月度报告"],
+  "receiver.state.ready": ["ready", "bereit", "就绪"],
+  "receiver.state.test-failed": ["test failed", "Test fehlgeschlagen", "测试失败"],
+  "receiver.state.failing": ["failing", "gestört", "故障"],
+  "receiver.removeSecret": ["Remove: {name}", "Entfernen: {name}", "移除：{name}"],
+  "receiver.gone": ["The receiver {name} has been removed.", "Der Empfänger {name} wurde entfernt.", "接收方 {name} 已被移除。"],
 });
