@@ -18,6 +18,7 @@ use outrider_proto::time::DAY_MS;
 use outrider_settings::retention::RetentionRule;
 use outrider_state::facts::{BackupKind, Consistency, DiskInfo, RunStats};
 use outrider_state::groups::change::GroupChange;
+use outrider_state::groups::runs::RollCall;
 use outrider_state::groups::{BackupPolicy, Group};
 use outrider_state::inventory::vms::{Vm, VmTraits};
 use outrider_state::points::Point;
@@ -147,11 +148,14 @@ impl MadeUp {
 
 /// The change that starts a group's run.
 fn run_of(decision: ScheduleDecision) -> Option<Change> {
-    let ScheduleDecision::RunGroup { group, kind, vms, skipped, next_run_ms, .. } = decision else {
+    let ScheduleDecision::RunGroup { group, kind, vms, left_out, next_run_ms, .. } = decision
+    else {
         return None;
     };
     let jobs = vms.into_iter().map(|vm| backup(vm, Some(group), kind, "scheduled")).collect();
-    Some(Change::RunGroup { group, jobs, skipped, next_run_ms })
+    let id = JobId::random();
+    let roll_call = Some(RollCall { id, requested_by: None, left_out });
+    Some(Change::RunGroup { group, jobs, skipped: 0, next_run_ms, roll_call })
 }
 
 /// Whether each point of a VM expires. The points are given by their times, Unix milliseconds,

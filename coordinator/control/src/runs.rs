@@ -1,14 +1,21 @@
-//! The runs of groups, derived from the backup jobs that the state keeps.
+//! The runs of groups, with the backup jobs that the state keeps.
 //!
-//! One command creates all jobs of a scheduled run, so they have the same time. The jobs of a
-//! requested run follow each other closely. Any other backup of a VM is a retry if the VM's backup
-//! in its latest run has not completed, and otherwise belongs to no run.
+//! The record of a run names its jobs. A run of 0.6.0 or an earlier release has no record, and is
+//! known only by its jobs: those of a scheduled run have the same time, and those of a requested run
+//! follow each other closely. Any other backup of a VM is a retry if the VM's backup in the latest
+//! run of its group has not completed, and otherwise belongs to no run.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+pub mod members;
+#[cfg(test)]
+mod oracle;
+pub mod results;
 
-use outrider_proto::ids::{GroupId, VmKey};
+use std::collections::HashMap;
+
+use outrider_proto::ids::{GroupId, JobId, VmKey};
 use outrider_state::State;
 use outrider_state::facts::BackupKind;
+use outrider_state::groups::runs::{Omission, RunKey, RunRecord};
 use outrider_state::jobs::{Job, JobEnd, JobStage, Work};
 
 /// Why the schedule creates a backup, unless a consistency check is due.
@@ -24,16 +31,18 @@ pub fn request_reason(operator: &str, is_whole_group: bool) -> String {
     format!("{prefix}{operator}")
 }
 
-/// One run of a group. It has at least one backup.
+/// One run of a group. It has at least one backup or one member that it left out.
 #[derive(Debug)]
 pub struct Run<'s> {
+    pub id: JobId,
     pub group: GroupId,
     /// `None` if the schedule started it.
     pub requested_by: Option<&'s str>,
+    pub started_ms: u64,
     /// In the order of their creation.
     pub backups: Vec<RunBackup<'s>>,
-    /// Members that it has no job for, although an earlier run had one, such as paused and busy ones.
-    pub left_out: Vec<&'s VmKey>,
+    /// `None` if its members were not recorded.
+    pub record: Option<(RunKey, &'s RunRecord)>,
 }
 
 /// The part of one VM in a run.
@@ -53,20 +62,63 @@ impl<'s> RunBackup<'s> {
     pub fn jobs(&self) -> impl Iterator<Item = &'s Job> + '_ {
         std::iter::once(self.first).chain(self.retries.iter().copied())
     }
+
+    fn retry_with(&mut self, job: &'s Job) {
+        if !matches!(self.latest().stage, JobStage::Ended { end: JobEnd::Completed, .. }) {
+            self.retries.push(job);
+        }
+    }
 }
 
 impl<'s> Run<'s> {
-    /// Its id and its time are those of the run.
-    pub fn first_job(&self) -> &'s Job {
-        self.backups[0].first
+    fn recorded(key: RunKey, record: &'s RunRecord) -> Self {
+        Self {
+            id: record.id,
+            group: key.0,
+            requested_by: record.requested_by.as_deref(),
+            started_ms: record.started_ms,
+            backups: Vec::new(),
+            record: Some((key, record)),
+        }
+    }
+
+    fn unrecorded(first_job: &Job, group: GroupId, requested_by: Option<&'s str>) -> Self {
+        Self {
+            id: first_job.id,
+            group,
+            requested_by,
+            started_ms: first_job.created_ms,
+            backups: Vec::new(),
+            record: None,
+        }
     }
 
     /// When its last backup ended, without retries. `None` while one has not ended.
     pub fn ended_ms(&self) -> Option<u64> {
-        self.backups.iter().try_fold(0, |latest_ms, backup| match backup.first.stage {
-            JobStage::Ended { at_ms, .. } => Some(at_ms.max(latest_ms)),
-            JobStage::Pending { .. } | JobStage::Leased(_) => None,
+        self.backups.iter().try_fold(self.started_ms, |latest_ms, backup| {
+            match backup.first.stage {
+                JobStage::Ended { at_ms, .. } => Some(at_ms.max(latest_ms)),
+                JobStage::Pending { .. } | JobStage::Leased(_) => None,
+            }
         })
+    }
+
+    /// Number of members that it is known to have no job for.
+    pub fn left_out(&self) -> u64 {
+        self.record.map_or(0, |(_, record)| record.left_out)
+    }
+
+    pub fn omissions(&self, state: &'s State) -> Vec<(&'s VmKey, &'s Omission)> {
+        self.record.iter().flat_map(|(key, _)| state.runs.left_out(*key)).collect()
+    }
+
+    /// The number of jobs that were created before it, and its place among runs that have the same.
+    fn position(&self) -> (u64, u64) {
+        if let Some(((_, number), record)) = self.record {
+            return (record.jobs_before, number);
+        }
+        let first_number = self.backups.first().map_or(0, |backup| backup.first.number);
+        (first_number.saturating_sub(1), if first_number == 0 { 0 } else { u64::MAX })
     }
 
     fn continues_with(&self, job: &Job, requested_by: Option<&str>) -> bool {
@@ -79,71 +131,71 @@ impl<'s> Run<'s> {
 
 /// All runs whose jobs are still kept, newest first.
 pub fn all(state: &State) -> Vec<Run<'_>> {
-    let jobs = state.jobs.in_order().filter(|job| matches!(job.work, Work::Backup { .. }));
-
     let mut runs: Vec<Run<'_>> = Vec::new();
-    let mut latest_run_of_group: HashMap<GroupId, usize> = HashMap::new();
+    let mut recorded_run_of_job: HashMap<JobId, usize> = HashMap::new();
+    for (key, record) in state.runs.iter() {
+        recorded_run_of_job.extend(record.jobs.iter().map(|id| (*id, runs.len())));
+        runs.push(Run::recorded(key, record));
+    }
+
+    let mut unrecorded_run_of_group: HashMap<GroupId, usize> = HashMap::new();
     // The index of each VM's latest run, and of its backup in that run.
     let mut latest_place_of_vm: HashMap<&VmKey, (usize, usize)> = HashMap::new();
 
-    for job in jobs {
+    for job in state.jobs.in_order().filter(|job| matches!(job.work, Work::Backup { .. })) {
         let place = latest_place_of_vm.get(&job.vm).copied();
-        let Some((group, requested_by)) = origin(job) else {
-            if let Some((run_index, backup_index)) = place {
-                let backup = &mut runs[run_index].backups[backup_index];
-                if !matches!(backup.latest().stage, JobStage::Ended { end: JobEnd::Completed, .. })
-                {
-                    backup.retries.push(job);
-                }
+        let run_index = if let Some(index) = recorded_run_of_job.get(&job.id) {
+            *index
+        } else if let Some((group, requested_by)) = origin(job) {
+            let open_run = unrecorded_run_of_group.get(&group).copied().filter(|index| {
+                let has_vm = place.is_some_and(|(run_index, _)| run_index == *index);
+                !has_vm && runs[*index].continues_with(job, requested_by)
+            });
+            let index = open_run.unwrap_or_else(|| {
+                runs.push(Run::unrecorded(job, group, requested_by));
+                runs.len() - 1
+            });
+            unrecorded_run_of_group.insert(group, index);
+            index
+        } else {
+            if let Some((run_index, backup_index)) = place
+                && job.group == Some(runs[run_index].group)
+            {
+                runs[run_index].backups[backup_index].retry_with(job);
             }
             continue;
         };
 
-        let open_run = latest_run_of_group.get(&group).copied().filter(|index| {
-            let has_vm = place.is_some_and(|(run_index, _)| run_index == *index);
-            !has_vm && runs[*index].continues_with(job, requested_by)
-        });
-        let run_index = open_run.unwrap_or_else(|| {
-            runs.push(Run { group, requested_by, backups: Vec::new(), left_out: Vec::new() });
-            runs.len() - 1
-        });
-
         let backups = &mut runs[run_index].backups;
-        latest_run_of_group.insert(group, run_index);
         latest_place_of_vm.insert(&job.vm, (run_index, backups.len()));
         backups.push(RunBackup { first: job, retries: Vec::new() });
     }
 
-    note_left_out(state, &mut runs);
+    runs.sort_by_key(Run::position);
+    runs.reverse();
+    drop_late_retries(&mut runs);
 
     // An older run may have lost some of its jobs, and with them a failure.
-    let pruned_until_ms = state.jobs.pruned().ended_until_ms;
-    runs.retain(|run| run.first_job().created_ms > pruned_until_ms);
-    runs.reverse();
+    let pruned_until_ms = state.runs_pruned_until_ms();
+    runs.retain(|run| {
+        let has_lost_job =
+            run.record.is_some_and(|(_, record)| record.jobs.len() > run.backups.len());
+        run.started_ms > pruned_until_ms && !has_lost_job
+    });
     runs
 }
 
-/// Past membership is not recorded. A VM counts as a member from its first run to its last one, or until
-/// now if it still is one. `runs` are oldest first.
-fn note_left_out<'s>(state: &State, runs: &mut [Run<'s>]) {
-    let members = state.members_by_group();
-    let mut member_until: HashMap<(GroupId, &VmKey), usize> = HashMap::new();
-    for (index, run) in runs.iter().enumerate() {
-        member_until
-            .extend(run.backups.iter().map(|backup| ((run.group, &backup.first.vm), index)));
-    }
-    for (group, vms) in &members {
-        member_until.extend(vms.iter().map(|vm| ((*group, vm), usize::MAX)));
-    }
-
-    let mut expected_by_group: HashMap<GroupId, BTreeSet<&'s VmKey>> = HashMap::new();
-    for (index, run) in runs.iter_mut().enumerate() {
-        let included: HashSet<&'s VmKey> = run.backups.iter().map(|it| &it.first.vm).collect();
-        let expected = expected_by_group.entry(run.group).or_default();
-        expected.retain(|vm| member_until.get(&(run.group, *vm)).is_some_and(|end| *end >= index));
-
-        run.left_out = expected.iter().copied().filter(|vm| !included.contains(vm)).collect();
-        expected.extend(included);
+/// The next run of a group closes the one before. Otherwise a backup of a VM that was paused for
+/// weeks would make up for the night in which it failed. `runs` are newest first.
+fn drop_late_retries(runs: &mut [Run<'_>]) {
+    let mut jobs_before_next_run: HashMap<GroupId, u64> = HashMap::new();
+    for run in runs {
+        let (jobs_before, _) = run.position();
+        if let Some(last_number) = jobs_before_next_run.insert(run.group, jobs_before) {
+            for backup in &mut run.backups {
+                backup.retries.retain(|job| job.number <= last_number);
+            }
+        }
     }
 }
 
@@ -217,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_names_the_members_that_it_left_out_but_not_new_and_former_ones() {
+    fn the_members_of_a_run_without_a_record_are_not_guessed() {
         // The first VM is still a member, and the second one is not.
         let mut scene = Scene::new();
         for vms in [&[1][..], &[0], &[0, 1], &[0], &[1], &[0]] {
@@ -227,10 +279,10 @@ mod tests {
             }
         }
 
-        let [first, second] = &scene.vms;
-        let runs = all(&scene.world.state);
-        let left_out = Vec::from_iter(runs.into_iter().rev().map(|run| run.left_out));
-        assert_eq!(left_out, [vec![], vec![second], vec![], vec![second], vec![first], vec![]]);
+        let state = &scene.world.state;
+        let runs = all(state);
+        assert_eq!(Vec::from_iter(runs.iter().map(Run::left_out)), [0; 6]);
+        assert!(!results::of_day(state, String::new(), &runs, false).members_recorded);
     }
 
     #[test]

@@ -23,6 +23,7 @@ use outrider_proto::ids::{GroupId, JobId, PlacementEpoch, VmKey};
 use outrider_proto::time::HOUR_MS;
 use outrider_state::State;
 use outrider_state::facts::BackupKind;
+use outrider_state::groups::runs::OmissionReason;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{Job, JobStage, RestoreKind, Work};
 use queue::{Queue, QueueCursors};
@@ -67,7 +68,7 @@ pub enum ScheduleDecision {
         kind: BackupKind,
         vms: Vec<VmKey>,
         checks: BTreeSet<VmKey>,
-        skipped: u64,
+        left_out: Vec<(VmKey, OmissionReason)>,
         next_run_ms: u64,
     },
     /// The VM has open cleanup tasks, or Outrider left something on a host that is being drained.

@@ -40,7 +40,9 @@ pub(crate) fn describe(state: &State, change: &Change) -> Wording {
         },
         Change::CreateGroup(new) => ("create group", new.name.clone()),
         Change::EditGroup { group: id, .. } => ("change group", group(id)),
-        Change::RunGroup { group: id, .. } => ("run group", group(id)),
+        Change::RunGroup { group: id, .. } | Change::RecordRun { group: id, .. } => {
+            ("run group", group(id))
+        }
 
         Change::PauseVm { vm: key, by: Some(_) } => ("pause VM", vm(key)),
         Change::PauseVm { vm: key, by: None } => ("resume VM", vm(key)),

@@ -18,6 +18,7 @@ use crate::access::users::UserChange;
 use crate::coordinators::notifications::{AlertChange, SentNotification};
 use crate::coordinators::recovery::RecoveryChange;
 use crate::groups::change::GroupChange;
+use crate::groups::runs::RollCall;
 use crate::groups::{BackupPolicy, NewGroup};
 use crate::inventory::guests::GuestChange;
 use crate::inventory::hosts::HostAttachment;
@@ -226,6 +227,15 @@ pub enum Change {
         jobs: Vec<NewJob>,
         skipped: u64,
         next_run_ms: u64,
+        /// `None`: its members are not recorded.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        roll_call: Option<RollCall>,
+    },
+    /// Records the members of a run whose jobs a request has created.
+    RecordRun {
+        group: GroupId,
+        jobs: Vec<JobId>,
+        roll_call: RollCall,
     },
     /// Creates one job.
     CreateJob(Box<NewJob>),

@@ -6,6 +6,7 @@ mod dropouts;
 pub mod kept;
 mod patterns;
 pub mod roster;
+pub mod runs;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +17,7 @@ use outrider_settings::objectives::RecoveryObjectives;
 use outrider_settings::policy::BackupOptions;
 use patterns::VmProperties;
 use roster::MembershipIndex;
+use runs::{OmissionReason, RollCall};
 use serde::{Deserialize, Serialize};
 
 use crate::facts::Consistency;
@@ -228,6 +230,7 @@ impl State {
         jobs: Vec<NewJob>,
         skipped: u64,
         next_run_ms: u64,
+        roll_call: Option<RollCall>,
         now: u64,
     ) -> Outcome {
         // Two leaders may both decide on the same run. The second command changes nothing.
@@ -245,16 +248,23 @@ impl State {
                 group.skipped_runs += skipped;
             }
         }
+
         let mut created = Vec::new();
+        let mut refused = Vec::new();
         for job in jobs {
+            let vm = job.vm.clone();
             match self.create_job(job, now) {
                 Outcome::Jobs(ids) => created.extend(ids),
-                _ => {
-                    if let Some(group) = self.groups.get_mut(&id) {
-                        group.skipped_runs += 1;
-                    }
-                }
+                outcome => refused.push((vm, OmissionReason::of_refusal(&outcome))),
             }
+        }
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.skipped_runs += refused.len() as u64;
+        }
+
+        if let Some(mut roll_call) = roll_call {
+            roll_call.left_out.extend(refused);
+            self.record_run(id, created.clone(), roll_call, now);
         }
         Outcome::Jobs(created)
     }

@@ -91,6 +91,7 @@ parts! {
         exclusions:            copied    removed   own       by_vm     yes;
         guardians:             nested    nested    nested    nested    nested;
         groups:                places    kept      own       by_group  yes;
+        runs:                  anew      kept      own       none      no;
         jobs:                  anew      kept      own       jobs      no;
         job_log:               anew      kept      own       job_log   no;
         reports:               same      kept      added     none      no;

@@ -1,5 +1,5 @@
-//! Removes old entries that would otherwise only accumulate: ended jobs, attempts of long-running
-//! jobs, and VMs that left nothing.
+//! Removes old entries that would otherwise only accumulate: ended jobs and their runs, attempts of
+//! long-running jobs, and VMs that left nothing.
 //!
 //! What a job committed is kept forever, as two ids, so that an agent that repeats its request gets
 //! an answer, however late. The leader selects the old entries; each member checks again that
@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use outrider_proto::ids::{JobId, VmKey};
 use serde::{Deserialize, Serialize};
 
+use crate::groups::runs::RunKey;
 use crate::jobs::JobStage;
 use crate::parts::StatePart;
 use crate::{Outcome, State};
@@ -28,6 +29,9 @@ pub struct PruneBatch {
     pub attempts: Vec<JobId>,
     /// VMs that are gone and left neither points nor cleanup tasks.
     pub vms: Vec<VmKey>,
+    /// Runs that have no job left.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub runs: Vec<RunKey>,
 }
 
 impl PruneBatch {
@@ -37,7 +41,7 @@ impl PruneBatch {
 
     /// Whether more entries may remain than fit into one change.
     pub fn is_full(&self) -> bool {
-        self.jobs.len() + self.vms.len() >= MAX_BATCH
+        self.jobs.len() + self.vms.len() >= MAX_BATCH || self.runs.len() >= MAX_BATCH
     }
 }
 
@@ -70,7 +74,8 @@ pub fn outdated(state: &State, before_ms: u64) -> PruneBatch {
         vm.gone_since_ms.is_some_and(|at| at < before_ms) && state.left_nothing(key)
     });
     let vms = gone.map(|(key, _)| key.clone()).take(MAX_BATCH - jobs.len()).collect();
-    PruneBatch { jobs, attempts, vms }
+    let runs = state.outdated_runs(before_ms).take(MAX_BATCH).collect();
+    PruneBatch { jobs, attempts, vms, runs }
 }
 
 impl State {
@@ -90,6 +95,7 @@ impl State {
                 self.forget(&vm);
             }
         }
+        self.prune_runs(prune.runs);
         self.drop_unused_statistics();
         self.job_log.prune(self.jobs.pruned().ended_until_ms);
         Outcome::Done

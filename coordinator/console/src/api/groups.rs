@@ -35,7 +35,7 @@ async fn list(call: Call) -> ApiResult<api::GroupList> {
     });
     Ok(api::GroupList {
         groups: call.operator().list_groups(),
-        last_runs: super::runs::latest_of_groups(&visible.state),
+        last_runs: super::runs::latest_of_groups(&call),
         at_risk: at_risk.collect(),
     })
 }

@@ -191,10 +191,11 @@ mod tests {
         // The runs until then leave the VM out, and do not count it as skipped.
         let run =
             decide(&w.state, &LeaderFacts::default(), &JobLimits::default(), MONDAY + 45 * HOUR_MS);
-        let Some(ScheduleDecision::RunGroup { vms, skipped, .. }) = run.first() else {
+        let Some(ScheduleDecision::RunGroup { vms, left_out, .. }) = run.first() else {
             panic!("{run:?}")
         };
-        assert_eq!((vms.len(), *skipped), (0, 0));
+        let reason = outrider_state::groups::runs::OmissionReason::AwaitsWindow;
+        assert_eq!((vms.len(), &left_out[..]), (0, &[(vm.clone(), reason)][..]));
         assert!(BackupWindows::new(&w.state).defers(group, &vm, w.now));
 
         w.now = saturday;

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use outrider_proto::ids::{JobId, VmKey};
 use outrider_state::facts::BackupKind;
 use outrider_state::groups::calendar::Schedule;
+use outrider_state::groups::runs::{OmissionReason, RollCall};
 use outrider_state::jobs::{NewJob, Work};
 use outrider_state::{Change, Outcome};
 
@@ -61,7 +62,7 @@ impl ScheduleController {
 fn change(decision: ScheduleDecision, cx: &Context<'_>) -> Option<Change> {
     let Context { state, ids, .. } = *cx;
     Some(match decision {
-        ScheduleDecision::RunGroup { group, kind, vms, checks, skipped, next_run_ms } => {
+        ScheduleDecision::RunGroup { group, kind, vms, checks, left_out, next_run_ms } => {
             let schedule = state.groups.get(&group).and_then(|group| group.schedule.as_ref());
             let scheduled = schedule.is_some_and(Schedule::bounds_jobs);
             let job = |vm: VmKey| {
@@ -72,8 +73,21 @@ fn change(decision: ScheduleDecision, cx: &Context<'_>) -> Option<Change> {
                 };
                 NewJob { scheduled, ..ids.backup_job(vm, Some(group), kind, why) }
             };
-            let jobs = vms.into_iter().map(job).collect();
-            Change::RunGroup { group, jobs, skipped, next_run_ms }
+            let jobs: Vec<_> = vms.into_iter().map(job).collect();
+
+            let busy_vms = left_out.iter().filter(|(_, reason)| *reason == OmissionReason::Busy);
+            let skipped = busy_vms.count() as u64;
+            let id = jobs.first().map_or_else(|| ids.job(), |job| job.id);
+            let roll_call = Some(RollCall { id, requested_by: None, left_out });
+            let mut run = Change::RunGroup { group, jobs, skipped, next_run_ms, roll_call };
+
+            // Backups must go on during an upgrade, while a member cannot record the run.
+            if !state.members.knows(&run)
+                && let Change::RunGroup { roll_call, .. } = &mut run
+            {
+                *roll_call = None;
+            }
+            run
         }
         ScheduleDecision::Cleanup { vm, why } => {
             Change::CreateJob(Box::new(ids.new_job(vm, None, |_| Work::Cleanup { why })))

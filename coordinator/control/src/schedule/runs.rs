@@ -9,12 +9,14 @@ use std::ops::Bound;
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_state::State;
 use outrider_state::groups::roster::MembershipIndex;
+use outrider_state::groups::runs::OmissionReason;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::{JobStage, Work};
 
 use super::backup_window::BackupWindows;
 use super::timing::{self, DueRun};
 use super::{MAX_JOBS_PER_TICK, ScheduleDecision, crash_check};
+use crate::runs::members::{obstacle, without_replaced};
 
 /// Finding the group of a VM costs this many times less than starting its job.
 const JOB_COST_FACTOR: usize = 4;
@@ -80,19 +82,26 @@ impl Runs {
         // A host that is being drained would only cancel the VM's new job again.
         let leaving: Vec<&String> =
             state.hosts.keys().filter(|host| state.is_draining(host)).collect();
-        let stays = |vm: &Vm| !vm.host.as_ref().is_some_and(|host| leaving.contains(&host));
-        let workable_in = |key: &VmKey| {
-            let vm = state.vms.get(key).filter(|vm| {
-                vm.is_workable() && vm.paused.is_none() && !vm.traits.is_pushed && stays(vm)
-            })?;
-            roster.group_of(key, vm).map(|(group, _)| group)
-        };
         // A job that waits for its backup window would keep a cleanup from its VM.
         let open = state.cleanup_tasks.values().filter(|duty| duty.is_open());
         let unclean: BTreeSet<&VmKey> = open.map(|duty| &duty.vm).collect();
         let waits = |vm: &VmKey| {
             state.jobs.active(vm).is_some_and(|job| gates.holds(job, now_ms).is_some())
         };
+        let omission = |group: GroupId, key: &VmKey, vm: &Vm| {
+            if vm.paused.is_some() {
+                Some(OmissionReason::Paused)
+            } else if let Some(reason) = obstacle(state, vm) {
+                Some(reason)
+            } else if vm.host.as_ref().is_some_and(|host| leaving.contains(&host)) {
+                Some(OmissionReason::HostLeaving)
+            } else if waits(key) || unclean.contains(key) && gates.defers(group, key, now_ms) {
+                Some(OmissionReason::AwaitsWindow)
+            } else {
+                is_busy(state, key).then_some(OmissionReason::Busy)
+            }
+        };
+
         let mut runs = Vec::new();
         while room > 0
             && let Some((run_ms, group)) = self.due.pop_front()
@@ -105,20 +114,31 @@ impl Runs {
                 continue;
             };
             room = room.saturating_sub(members.len());
-            let (vms, busy): (Vec<_>, Vec<_>) = members
-                .into_iter()
-                .filter(|vm| workable_in(vm) == Some(group) && !waits(vm))
-                .filter(|vm| !(unclean.contains(vm) && gates.defers(group, vm, now_ms)))
-                .partition(|vm| !is_busy(state, vm));
+
+            let mut vms = Vec::new();
+            let mut left_out = Vec::new();
+            for key in without_replaced(state, members) {
+                // What programs send is not part of a run.
+                let Some(vm) = state.vms.get(&key).filter(|vm| !vm.traits.is_pushed) else {
+                    continue;
+                };
+                if roster.group_of(&key, vm).is_none_or(|(current, _)| current != group) {
+                    continue;
+                }
+                match omission(group, &key, vm) {
+                    Some(reason) => left_out.push((key, reason)),
+                    None => vms.push(key),
+                }
+            }
+
             let checks =
                 vms.iter().filter(|vm| crash_check::is_due(state, vm, now_ms)).cloned().collect();
-            let skipped = busy.len() as u64;
             runs.push(ScheduleDecision::RunGroup {
                 group,
                 kind,
                 vms,
                 checks,
-                skipped,
+                left_out,
                 next_run_ms,
             });
         }
@@ -159,11 +179,16 @@ mod tests {
         let mut runs = Runs::default();
         let mut tick = |w: &mut World| {
             let started = runs.tick_within(&w.state, w.now, 1).into_iter().map(|run| {
-                let ScheduleDecision::RunGroup { group, vms, skipped, next_run_ms, .. } = run
-                else {
+                let ScheduleDecision::RunGroup { group, vms, next_run_ms, .. } = run else {
                     panic!("{run:?}")
                 };
-                w.apply(Change::RunGroup { group, jobs: Vec::new(), skipped, next_run_ms });
+                w.apply(Change::RunGroup {
+                    group,
+                    jobs: Vec::new(),
+                    skipped: 0,
+                    next_run_ms,
+                    roll_call: None,
+                });
                 (group, vms.len())
             });
             started.collect::<Vec<_>>()

@@ -67,7 +67,7 @@ fn a_group_runs_at_its_interval_and_missed_runs_are_one() {
             kind: BackupKind::Incremental,
             vms: vec![vm.clone()],
             checks: BTreeSet::new(),
-            skipped: 0,
+            left_out: Vec::new(),
             next_run_ms,
         });
         let decided = decide(&w.state, &all(), &JobLimits::default(), now);
@@ -86,8 +86,13 @@ fn a_run_that_a_wrong_clock_put_off_for_a_year_is_due_and_an_hour_between_clocks
         let Some(ScheduleDecision::RunGroup { next_run_ms, .. }) = decided.first() else {
             return false;
         };
-        let run =
-            Change::RunGroup { group: id, jobs: vec![], skipped: 0, next_run_ms: *next_run_ms };
+        let run = Change::RunGroup {
+            group: id,
+            jobs: vec![],
+            skipped: 0,
+            next_run_ms: *next_run_ms,
+            roll_call: None,
+        };
         w.state.apply(Command { at_ms: now, change: run });
         true
     };
@@ -120,12 +125,13 @@ fn a_vm_whose_last_run_still_runs_is_skipped_and_counted() {
         kind: BackupKind::Incremental,
         vms: vec![b.clone()],
         checks: BTreeSet::new(),
-        skipped: 1,
+        left_out: vec![(a, OmissionReason::Busy)],
         next_run_ms: 12_000,
     };
     assert_eq!(decided[0], run);
     let jobs = vec![crate::testing::backup(b, Some(id), BackupKind::Full, "")];
-    let change = Change::RunGroup { group: id, jobs, skipped: 1, next_run_ms: 12_000 };
+    let change =
+        Change::RunGroup { group: id, jobs, skipped: 1, next_run_ms: 12_000, roll_call: None };
     w.apply(change.clone());
     w.apply(change);
     let group = &w.state.groups[&id];

@@ -163,6 +163,7 @@ mod tests {
             jobs: vec![],
             skipped: 0,
             next_run_ms: run.next_run_ms,
+            roll_call: None,
         });
         assert_eq!(w.state.groups[&id].next_run_ms, None);
     }

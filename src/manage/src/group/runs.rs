@@ -81,8 +81,11 @@ async fn show(operator: &Operator, id: &str, json: bool) -> CommandResult {
             println!("  warning: {warning}");
         }
     }
-    for vm in &details.left_out {
-        println!("{}: not in this run; its condition is {}", vm.name, vm.condition);
+    for omission in &details.omissions {
+        println!("{}: left out, because {}", omission.vm_name, omission.reason.describe());
+    }
+    if !details.run.members_recorded {
+        eprintln!("the members of this run were not recorded, so it may have left some out");
     }
 
     if details.run.retryable > 0 {
@@ -96,23 +99,37 @@ fn advise_retry(run: &api::GroupRun) {
     eprintln!("retry the failed backups with `outrider backup run --group {group} --failed`");
 }
 
+/// The name that the group had, and what has become of it.
+fn group_label(run: &api::GroupRun) -> String {
+    match (run.group_name_at_start.as_str(), run.group_name.as_str()) {
+        ("", present) => output::or_dash(present),
+        (former, "") => format!("{former} (deleted)"),
+        (former, present) if former != present => format!("{former} (now {present})"),
+        (_, present) => present.to_owned(),
+    }
+}
+
 fn print_runs(runs: &[api::GroupRun]) {
     let rows = runs.iter().map(|run| {
         let took = match run.ended_unix_ms {
             0 => "-".to_owned(),
             ended_ms => output::millis(ended_ms.saturating_sub(run.started_unix_ms)),
         };
+        let result = match run.counts.waiting {
+            0 => run.result.as_str().to_owned(),
+            waiting => format!("{}, {waiting} pending", run.result.as_str()),
+        };
         [
             run.run_id.clone(),
-            output::or_dash(&run.group_name),
+            group_label(run),
             output::time(run.started_unix_ms),
             took,
-            run.result.as_str().to_owned(),
+            result,
             run.counts.succeeded.to_string(),
             run.counts.warnings.to_string(),
             run.counts.failed.to_string(),
             run.counts.cancelled.to_string(),
-            run.left_out.to_string(),
+            if run.members_recorded { run.left_out.to_string() } else { "unknown".to_owned() },
             run.retried.to_string(),
             output::bytes(run.read_bytes),
             output::bytes(run.sent_bytes),

@@ -1,12 +1,11 @@
 //! Selects the VMs that an operator's request backs up, and explains why others are skipped.
 
-use std::collections::HashSet;
-
 use outrider_api as api;
+use outrider_control::runs::members::without_replaced;
 use outrider_control::schedule::MAX_MIGRATION_GAP_MS;
 use outrider_control::schedule::timing::span;
 use outrider_proto::error_code;
-use outrider_proto::ids::VmKey;
+use outrider_proto::ids::{GroupId, VmKey};
 use outrider_proto::status::status;
 use outrider_proto::workload::WorkloadAction;
 use outrider_state::State;
@@ -19,6 +18,8 @@ use crate::api::operator::refusals::{named, refuse_replica, unworkable};
 /// The result of a request.
 #[derive(Debug, Default)]
 pub(crate) struct BackupSelection {
+    /// Set if the request is for a run of this whole group.
+    pub(crate) run_of: Option<GroupId>,
     pub(crate) vms: Vec<VmKey>,
     /// Members of the group that cannot be backed up, each with the reason.
     pub(crate) skipped: Vec<(VmKey, Status)>,
@@ -45,7 +46,7 @@ pub(crate) fn choose(
             }
             match refuse_replica(state, &key, vm).or_else(|| hindrance(state, &key, now_ms)) {
                 Some(error) => Err(error),
-                None => Ok(BackupSelection { vms: vec![key], skipped: Vec::new() }),
+                None => Ok(BackupSelection { vms: vec![key], ..BackupSelection::default() }),
             }
         }
         ("", group) if !group.is_empty() => {
@@ -66,7 +67,8 @@ pub(crate) fn choose(
                 ));
             }
             let wanted = members.into_iter().filter(|vm| !request.failed_only || failed(state, vm));
-            let mut chosen = BackupSelection::default();
+            let run_of = (!request.failed_only).then_some(id);
+            let mut chosen = BackupSelection { run_of, ..BackupSelection::default() };
             for vm in wanted {
                 match hindrance(state, &vm, now_ms) {
                     Some(error) => chosen.skipped.push((vm, error)),
@@ -82,19 +84,6 @@ pub(crate) fn choose(
         }
         _ => Err(Status::invalid_argument("name either a VM or a protection group")),
     }
-}
-
-/// Drops members that are gone if the group has a VM of the same name on a host, as after a restore
-/// under a new id. A run does not miss them.
-fn without_replaced(state: &State, mut members: Vec<VmKey>) -> Vec<VmKey> {
-    let vms = members.iter().filter_map(|key| state.vms.get(key));
-    let present: HashSet<&str> =
-        vms.filter(|vm| vm.gone_since_ms.is_none()).map(|vm| vm.name.as_str()).collect();
-    members.retain(|key| {
-        let gone = state.vms.get(key).filter(|vm| vm.gone_since_ms.is_some() && !state.is_off(vm));
-        gone.is_none_or(|vm| !present.contains(vm.name.as_str()))
-    });
-    members
 }
 
 /// Why a VM cannot be backed up now. If only its host is unreachable, the job waits instead.
@@ -143,7 +132,6 @@ pub(crate) fn skipped(state: &State, skipped: Vec<(VmKey, Status)>) -> Vec<api::
 
 #[cfg(test)]
 mod tests {
-    use outrider_proto::ids::GroupId;
     use outrider_state::Change;
     use outrider_state::groups::change::GroupChange;
     use outrider_state::groups::{BackupPolicy, Group};
