@@ -92,7 +92,7 @@ async fn a_failed_backup_is_found_understood_and_retried_from_the_overview() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_day_on_which_a_run_left_a_member_out_is_not_green() {
+async fn a_run_that_left_its_members_out_is_told_as_it_was_and_its_day_is_not_green() {
     if !browser::is_there() {
         return;
     }
@@ -100,25 +100,70 @@ async fn a_day_on_which_a_run_left_a_member_out_is_not_green() {
     for name in ["mail", "web"] {
         fabric.vm(name, "alpha", 4 * MIB).await;
     }
-    fabric.operator.group_with("nightly", &["mail", "web"], daily()).await;
-    done(&fabric, &["backup", "run", "--group", "nightly", "--wait"]);
+    fabric.operator.group_with("weekly", &["web"], daily()).await;
+    fabric.operator.group_with("nightly", &["mail"], daily()).await;
+    done(&fabric, &["backup", "run", "--group", "weekly", "--wait"]);
 
-    // Only scheduled runs leave a paused VM out.
+    // Only scheduled runs leave a paused VM out. This one has never been backed up.
     done(&fabric, &["vm", "pause", "mail"]);
     done(&fabric, &["group", "edit", "nightly", "--every", "5s"]);
-    eventually("a scheduled run has started", async || {
+    let run = eventually("a scheduled run has started", async || {
         let page = done(&fabric, &["group", "runs"]);
-        if page["runs"][0]["left_out"] == 1 { Ok(()) } else { Err(page.to_string()) }
+        let run = &page["runs"][0];
+        if run["left_out"] == 1 { Ok(run.clone()) } else { Err(page.to_string()) }
     })
     .await;
     done(&fabric, &["group", "pause", "nightly"]);
+    done(&fabric, &["vm", "resume", "mail"]);
+    done(&fabric, &["group", "edit", "nightly", "--name", "evening"]);
 
-    let browser = administrator(&mut fabric, 1366, 900).await;
-    eventually("the day shows a warning", async || {
-        let level = "return document.querySelector('.strip a[title*=\"left out\"]')?.className";
-        if browser.script(level)? == "warn" { Ok(()) } else { Err(browser.text()) }
-    })
-    .await;
+    let id = run["run_id"].as_str().expect("an id");
+    let details = done(&fabric, &["group", "runs", "--run", id]);
+    assert_eq!(details["run"]["result"], "warnings");
+    assert_eq!(details["omissions"][0]["reason"], "paused");
+
+    let browser = administrator(&mut fabric, 1280, 900).await;
+    for (page, colours) in
+        [("runs", "warn"), ("runs?group=weekly", "good"), ("runs?failed=true", "")]
+    {
+        browser.visit(page);
+        eventually(&format!("the strip of {page} is {colours:?}"), async || {
+            let script = "return document.querySelector('.strip') && \
+                [...document.querySelectorAll('.strip a:not(.plain)')].at(-1)?.className || ''";
+            if browser.script(script)? == colours { Ok(()) } else { Err(browser.text()) }
+        })
+        .await;
+    }
+
+    browser.visit("runs?group=weekly");
+    browser.click("//ol[@class='strip']//a[@class='good']").await;
+    assert!(!browser.shows("Runs of").await.contains("left out"), "the day keeps the filter");
+    browser.visit("runs?group=nightly");
+    browser.press("Show all runs").await;
+    browser.shows("nightly (now evening)").await;
+    picture(&browser, "runs");
+
+    browser.visit(&format!("runs/{id}"));
+    browser.shows("It was paused.").await;
+    picture(&browser, "run-left-out");
+    is_open_to_all(&browser, "run");
+
+    browser.visit("report?days=7");
+    assert!(!browser.shows("Failed copies").await.contains("(UTC)"));
+
+    // A scoped user sees the result that the run had, but not the VM that has left the group.
+    let added = done(&fabric, &["user", "add", "bob", "--group", "weekly"]);
+    done(&fabric, &["group", "edit", "evening", "--vm", "web", "--move", "--reduce-protection"]);
+    let address = console(&mut fabric, 0).await;
+    let phone = Browser::open(390, 844, true);
+    log_in(&phone, address, "bob", added["password"].as_str().expect("a password")).await;
+    phone.visit("runs");
+    let list = phone.shows("Any group").await;
+    assert!(list.contains("1 succeeded") && !list.contains("left out"), "{list}");
+    picture(&phone, "runs-phone");
+    phone.press("weekly").await;
+    assert!(!phone.shows("no longer in your groups: 1").await.contains("web"));
+    assert!(phone.fits_its_window());
 }
 
 async fn search_and_turn_pages(browser: &Browser) {

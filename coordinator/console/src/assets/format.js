@@ -4,6 +4,7 @@ import { language, t } from "./texts.js";
 
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const MOMENT = new Intl.DateTimeFormat(language, { year: "numeric", month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", hourCycle: "h23", timeZoneName: "short" });
+const INSTANT = new Intl.DateTimeFormat(language, { dateStyle: "medium", timeStyle: "long", hourCycle: "h23" });
 
 /** Orders names as people do: "hv-2" before "hv-10". */
 export const compareNames = new Intl.Collator(language, { numeric: true }).compare;
@@ -67,7 +68,7 @@ export function shortMoment(at) {
 
 /** With seconds. */
 export function instant(at) {
-  return new Date(at).toLocaleString(language, { dateStyle: "medium", timeStyle: "long", hourCycle: "h23" });
+  return INSTANT.format(at);
 }
 
 export function date(at) {
@@ -88,10 +89,10 @@ export function timeLabel(at, span) {
 }
 
 /** A point in time with its weekday, in a named time zone; UTC if the browser does not know the name. */
-export function zoned(at, zone) {
+export function zoned(at, name) {
   const text = (timeZone) => `${new Date(at).toLocaleString(language, { weekday: "short", year: "numeric", month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", hourCycle: "h23", timeZone })} ${timeZone}`;
   try {
-    return text(zone || "UTC");
+    return text(name || "UTC");
   } catch {
     return text("UTC");
   }
@@ -103,3 +104,6 @@ export function day(at) {
   const two = (n) => String(n).padStart(2, "0");
   return `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())}`;
 }
+
+/** The name of the browser's time zone. */
+export const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;

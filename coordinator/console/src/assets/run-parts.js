@@ -11,37 +11,55 @@ import { table } from "./table.js";
 import { language, t } from "./texts.js";
 import "./texts/runs.js";
 
-/** The results of backups, worst first, with their colours. */
-const LEVELS = { failed: "bad", running: "busy", cancelled: "plain", warnings: "warn", succeeded: "good" };
-
-/** The name of the browser's time zone, in which the days of the strip begin. */
-export const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
+/** The colour of each result, worst first. The coordinator decides the result. */
+const LEVELS = {
+  failed: "bad",
+  running: "busy",
+  cancelled: "warn",
+  warnings: "warn",
+  unknown: "plain",
+  succeeded: "good",
+};
 
 export function runPage(/** @type {Api.GroupRun} */ run) {
   return `#/runs/${run.run_id}`;
 }
 
-export function runName(/** @type {Api.GroupRun} */ run) {
-  return run.group_name || t("run.deletedGroup");
+/** The name that the group had, and what has become of it. */
+export function runName(/** @type {Api.GroupRun} */ { group_name: now, group_name_at_start: name }) {
+  if (!name || name === now) return now || t("run.deletedGroup");
+  return now ? t("run.renamed", { name, now }) : t("run.deleted", { name });
 }
 
 export function runDuration(/** @type {Api.GroupRun} */ run) {
   return (run.ended_unix_ms || Date.now()) - run.started_unix_ms;
 }
 
-function occurring(/** @type {Api.BackupCounts} */ counts) {
-  return Object.keys(LEVELS).filter((result) => counts[result] > 0);
+/** The parts of "1 failed, 4 succeeded", each with its colour. */
+function countParts({
+  counts,
+  left_out: leftOut = 0,
+  members_recorded: isRecorded = true,
+  is_pruned: isPruned = false,
+}) {
+  const apart = { ...counts, running: counts.running - counts.waiting };
+  const results = Object.keys(LEVELS).filter((result) => apart[result] > 0);
+  return [
+    ...results.map((result) => [LEVELS[result], t(`run.${result}`, { n: apart[result] })]),
+    counts.waiting > 0 && ["plain", t("job.waitingCount", { n: counts.waiting })],
+    leftOut > 0 && ["warn", t("run.leftOutCount", { n: leftOut })],
+    !isRecorded && ["plain", t("run.unrecorded")],
+    isPruned && ["plain", t("run.pruned")],
+  ].filter(Boolean);
 }
 
-/** "1 failed, 4 succeeded" */
-export function resultCounts(/** @type {Api.BackupCounts} */ counts, { retried = 0, left_out: leftOut = 0 } = {}) {
-  const badges = occurring(counts).map((result) => badge(LEVELS[result], t(`run.${result}`, { n: counts[result] })));
+/** What became of the members of one run, or of several. */
+export function resultCounts(/** @type {Api.BackupCounts} */ counts, /** @type {Partial<Api.GroupRun>} */ run = {}) {
   return h(
     "span",
     { class: "counts" },
-    badges,
-    leftOut > 0 && badge("warn", t("run.leftOutCount", { n: leftOut })),
-    retried > 0 && h("span", { class: "quiet" }, t("run.retried", { n: retried })),
+    countParts({ ...run, counts }).map(([level, text]) => badge(level, text)),
+    run.retried > 0 && h("span", { class: "quiet" }, t("run.retried", { n: run.retried })),
   );
 }
 
@@ -93,27 +111,34 @@ export function runTable(/** @type {Api.GroupRun[]} */ runs, { label, named = tr
   return table(columns, runs, { label, key: (run) => run.run_id });
 }
 
-/** A field for each day with its worst result. It leads to the runs of that day. */
-export function dayStrip(/** @type {Api.DailyBackups[]} */ days, chosen = "") {
-  const field = (/** @type {Api.DailyBackups} */ { day, counts, left_out: leftOut }) => {
+/** A field for each day with its result. It leads to the runs of that day, with the same filters. */
+export function dayStrip(
+  /** @type {Api.DailyBackups[]} */ days,
+  { day: chosen = "", group = "", failed = false } = {},
+) {
+  const field = (/** @type {Api.DailyBackups} */ daily) => {
+    const { day, result } = daily;
     const noon = new Date(`${day}T12:00`);
-    const results = occurring(counts);
-    const parts = results.map((one) => t(`run.${one}`, { n: counts[one] }));
-    if (leftOut > 0) parts.push(t("run.leftOutCount", { n: leftOut }));
-    const summary = `${date(noon)}: ${parts.join(", ") || t("run.none")}`;
-    const worst = LEVELS[results[0]] ?? "plain";
-    const level = worst === "good" && leftOut > 0 ? "warn" : worst;
+    const parts = countParts(daily).map(([, text]) => text);
+    const summary = `${date(noon)}: ${parts.join(", ") || t(failed ? "run.noneFailed" : "run.none")}`;
+    const level = LEVELS[result] ?? "plain";
+    const label = h("span", { class: "unseen" }, summary);
     const weekday = h("small", null, noon.toLocaleDateString(language, { weekday: "short" }));
     return h(
       "li",
       null,
       h(
         "a",
-        { class: level, href: address("runs", { day }), title: summary, "aria-current": day === chosen && "date" },
+        {
+          class: level,
+          href: address("runs", { day, group, failed }),
+          title: summary,
+          "aria-current": day === chosen && "date",
+        },
         weekday,
         " ",
         noon.getDate(),
-        badge(level, h("span", { class: "unseen" }, summary)),
+        result === "unknown" ? h("span", { class: "quiet" }, "?", label) : badge(level, label),
       ),
     );
   };
