@@ -1,5 +1,6 @@
 //! The protection report: what the policies were in a period, and what was done about them.
 
+pub mod days;
 pub mod document;
 mod gaps;
 pub mod history;
@@ -11,6 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jiff::tz::TimeZone;
 use outrider_api::{
     AuditEntry, Installation, ProtectionReport, ReportedCopyPolicy, ReportedPolicy,
     ReportedRestore, VmProtection,
@@ -39,6 +41,7 @@ pub async fn run(leader: Arc<Leader>) {
 }
 
 /// The report on `state`, which is the leader's or a part of it. It takes long in a large fabric.
+/// Its days are those of UTC.
 pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> ProtectionReport {
     let mut history = ProtectionHistory::of(state, &leader.protection(), asked.clone(), now_ms);
     let mut stopped: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -83,7 +86,8 @@ pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> 
         missed_objectives: count(|vm| !vm.missed_objectives.is_empty()),
         outages: history.outages,
         recorded_from_unix_ms: history.recorded_from_ms,
-        days: history.days,
+        days: days::count(state, &(history.from_ms..asked.end), &TimeZone::UTC),
+        zone: String::new(),
         vms: history.records,
         policies,
         restores,

@@ -41,6 +41,8 @@ pub(super) fn with_verdict(
         record.awaits_first_run = false;
     }
     record.had_gap = Some(!record.gaps.is_empty());
+    // Points that were incomplete or damaged have shortened no gap.
+    record.longest_gap_ms = record.longest_gap_ms.max(longest_stretch(&record.gaps));
 
     for list in [&mut record.gaps, &mut record.missed_objectives, &mut record.events] {
         list.sort_by_key(|gap| std::cmp::Reverse(gap.to_unix_ms - gap.from_unix_ms));
@@ -82,6 +84,23 @@ fn sort_conditions(
         }
     }
     owed
+}
+
+/// The longest time in which one gap followed the other, milliseconds.
+fn longest_stretch(gaps: &[ProtectionGap]) -> u64 {
+    let mut recorded = Vec::from_iter(gaps.iter().filter(|gap| gap.cause != NOT_RECORDED));
+    recorded.sort_by_key(|gap| gap.from_unix_ms);
+
+    let mut stretch = 0..0;
+    let mut longest_ms = 0;
+    for gap in recorded {
+        if gap.from_unix_ms > stretch.end {
+            stretch.start = gap.from_unix_ms;
+        }
+        stretch.end = stretch.end.max(gap.to_unix_ms);
+        longest_ms = longest_ms.max(stretch.end - stretch.start);
+    }
+    longest_ms
 }
 
 /// It is empty for a verdict that begins just now.

@@ -9,14 +9,11 @@ use std::ops::Range;
 use outrider_api as api;
 use outrider_control::protection::{Condition, Protection, ProtectionOverview, Severity};
 use outrider_proto::ids::{GroupId, VmKey};
-use outrider_proto::time::DAY_MS;
-use outrider_proto::workload::HistoryShape;
 use outrider_state::State;
 use outrider_state::conditions::ConditionHistory;
 use outrider_state::inventory::vms::Vm;
 use outrider_state::jobs::log::StorageJobKind;
 use outrider_state::jobs::{JobEnd, JobStage, Work};
-use outrider_state::points::Point;
 use outrider_state::points::test_restores::{TestRestoreResult, is_test_vm};
 
 use super::gaps::{outages, with_verdict};
@@ -27,7 +24,6 @@ pub(super) struct ProtectionHistory {
     /// Start of the time that is covered, Unix milliseconds.
     pub(super) from_ms: u64,
     pub(super) records: Vec<api::VmProtection>,
-    pub(super) days: Vec<api::ReportDay>,
     pub(super) outages: Vec<api::ProtectionGap>,
     pub(super) recorded_from_ms: Option<u64>,
 }
@@ -38,17 +34,17 @@ struct BackupRuns {
     /// Its name and what is counted.
     totals: api::VmProtection,
     group: Option<GroupId>,
-    /// When complete recovery points were made. Not sorted.
+    /// When recovery points were made. Not sorted.
     made: Vec<u64>,
     /// When the last one before the period was made, if its job is still known.
     before: Option<u64>,
 }
 
 impl BackupRuns {
-    /// When complete recovery points were made: in the period, and those that still exist. Not sorted.
-    fn complete_points(&self, state: &State, vm: &VmKey) -> Vec<u64> {
-        let existing = state.points.of(vm).filter(|point| point.is_complete());
-        self.made.iter().copied().chain(existing.map(|point| point.committed_ms)).collect()
+    /// When recovery points were made: in the period, and those that still exist. Not sorted.
+    fn point_times(&self, state: &State, vm: &VmKey) -> Vec<u64> {
+        let existing = state.points.of(vm).map(|point| point.committed_ms);
+        self.made.iter().copied().chain(existing).collect()
     }
 }
 
@@ -60,7 +56,7 @@ impl ProtectionHistory {
         now_ms: u64,
     ) -> Self {
         let period = asked.start.max(state.jobs.pruned().ended_until_ms).min(asked.end)..asked.end;
-        let (mut runs, days) = backups(state, period.start, period.end);
+        let mut runs = backups(state, period.start, period.end);
         count_copies_and_tests(state, &period, &mut runs);
         let (history, mut records) = (until_now(state, overview, now_ms), Vec::new());
         for (key, vm) in &state.vms {
@@ -103,7 +99,7 @@ impl ProtectionHistory {
         let began_late = history.first_ms > period.start && state.vms.values().any(is_older);
         let recorded_from_ms = began_late.then_some(history.first_ms);
         let outages = outages(&history, &period);
-        Self { from_ms: period.start, records, days, outages, recorded_from_ms }
+        Self { from_ms: period.start, records, outages, recorded_from_ms }
     }
 }
 
@@ -160,15 +156,8 @@ fn urgency(record: &api::VmProtection) -> u8 {
     }
 }
 
-/// The backups that ended in the period, by VM and by day.
-fn backups(
-    state: &State,
-    from_ms: u64,
-    to_ms: u64,
-) -> (BTreeMap<&VmKey, BackupRuns>, Vec<api::ReportDay>) {
-    let first = from_ms / DAY_MS * DAY_MS;
-    let day = |n: u64| api::ReportDay { unix_ms: first + n * DAY_MS, ..api::ReportDay::default() };
-    let mut days: Vec<_> = (0..(to_ms - first).div_ceil(DAY_MS)).map(day).collect();
+/// The backups that ended in the period, by VM.
+fn backups(state: &State, from_ms: u64, to_ms: u64) -> BTreeMap<&VmKey, BackupRuns> {
     let mut runs: BTreeMap<&VmKey, BackupRuns> = BTreeMap::new();
     for job in state.jobs.iter().filter(|job| matches!(job.work, Work::Backup { .. })) {
         let JobStage::Ended { at_ms, end } = job.stage else { continue };
@@ -176,8 +165,7 @@ fn backups(
             continue;
         }
         let of_vm = runs.entry(state.listed_instance(&job.vm)).or_default();
-        let is_complete = |id| state.points.get(&id).map_or(!job.is_incomplete, Point::is_complete);
-        let made = job.committed.is_some_and(is_complete).then_some(at_ms);
+        let made = job.committed.map(|_| at_ms);
         of_vm.totals.name.clone_from(&job.vm_name);
         of_vm.group = job.group;
         if at_ms < from_ms {
@@ -185,17 +173,10 @@ fn backups(
             continue;
         }
         of_vm.made.extend(made);
-        let place = usize::try_from((at_ms - first) / DAY_MS).unwrap_or(usize::MAX);
-        let Some(day) = days.get_mut(place) else { continue };
-        let [succeeded, failed] =
-            [JobEnd::Completed, JobEnd::Failed].map(|it| u32::from(end == it));
-        of_vm.totals.succeeded += succeeded;
-        of_vm.totals.failed += failed;
-        // The files of a log would outnumber all backups.
-        day.succeeded += succeeded * u32::from(job.vm.profile().history != HistoryShape::Log);
-        day.failed += failed;
+        of_vm.totals.succeeded += u32::from(end == JobEnd::Completed);
+        of_vm.totals.failed += u32::from(end == JobEnd::Failed);
     }
-    (runs, days)
+    runs
 }
 
 fn count_copies_and_tests<'s>(
@@ -235,7 +216,7 @@ fn record(
     // Only the time counts in which there was the VM. It may have begun before the period.
     let from = runs.before.unwrap_or_else(|| period.start.max(vm.first_seen_ms));
     let to = vm.gone_since_ms.map_or(period.end, |gone| gone.min(period.end));
-    let longest_gap_ms = longest_interval(from, to, runs.complete_points(state, key));
+    let longest_gap_ms = longest_interval(from, to, runs.point_times(state, key));
     let proof = state.test_restores.get(key);
     let proof_failed =
         match proof.filter(|proof| proof.ended_ms <= period.end).map(|proof| &proof.result) {
@@ -272,7 +253,8 @@ fn longest_interval(from: u64, to: u64, mut made: Vec<u64>) -> u64 {
 #[cfg(test)]
 mod tests {
     use outrider_api::{NO_COORDINATOR, RETIRED};
-    use outrider_proto::time::HOUR_MS;
+    use outrider_proto::model::OmittedDisk;
+    use outrider_proto::time::{DAY_MS, HOUR_MS};
     use outrider_state::Change;
     use outrider_state::conditions::ConditionUpdate;
     use outrider_state::groups::change::{GroupChange, GroupEdit, GroupTiming};
@@ -383,6 +365,31 @@ mod tests {
         assert_eq!(days(&week.gaps), [("late", 103..105), ("failing", 106..107)]);
         assert_eq!((week.throughout, week.succeeded, week.failed), (Some(false), 4, 1));
         assert_eq!(days(&site.report(104..106).gaps), [("late", 104..105)]);
+    }
+
+    #[test]
+    fn the_longest_gap_between_incomplete_points_agrees_with_the_verdict() {
+        let mut site = Site::new();
+        for day in 101..=109 {
+            site.wait_until(day * DAY_MS + 1_000);
+            let (job, epoch) = site.0.leased(&site.1, "hv1");
+            let mut proposal = site.0.proposal(job, epoch);
+            proposal.omitted.push(OmittedDisk::new("SCSI 1", "disk", "it is a physical disk"));
+            site.0.apply(Change::Commit(Box::new(proposal)));
+            site.0.finish(job, epoch, true, None);
+            site.observe();
+        }
+        let verdict = |site: &Site| {
+            let week = site.report(102..109);
+            (week.throughout, week.longest_gap_ms.div_ceil(HOUR_MS))
+        };
+        assert_eq!(verdict(&site), (Some(false), 168));
+
+        // The VM counts as protected while the agent in its guest backs that disk up.
+        let mut covered = Site::new();
+        covered.back_up(101..=109, true);
+        site.0.state.conditions = covered.0.state.conditions;
+        assert_eq!(verdict(&site), (Some(true), 24));
     }
 
     #[test]

@@ -38,6 +38,10 @@ pub struct ReportQuery {
     pub to_unix_ms: Option<u64>,
     /// Instead of a period: the report that was kept when this month ended, such as `2026-11`.
     pub month: Option<String>,
+    /// IANA name of the time zone in which the `days` of the answer begin; UTC unless given. The
+    /// report on a month keeps its days in UTC.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub zone: String,
     pub format: ReportFormat,
 }
 
@@ -82,6 +86,9 @@ pub struct ProtectionReport {
     /// Set if the time before this is not judged, because an earlier version ran then.
     pub recorded_from_unix_ms: Option<u64>,
     pub days: Vec<ReportDay>,
+    /// IANA name of the time zone in which `days` begin. Empty: UTC.
+    #[serde(default)]
+    pub zone: String,
     /// The first 1000, those that need attention first. CSV has all.
     pub vms: Vec<VmProtection>,
     #[serde(default)]
@@ -179,9 +186,10 @@ pub struct ProtectionGap {
     pub to_unix_ms: u64,
 }
 
-/// Backups that ended on one day in UTC.
+/// Backups that ended on one day.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ReportDay {
+    /// When the day began.
     pub unix_ms: u64,
     pub succeeded: u32,
     pub failed: u32,
@@ -203,7 +211,7 @@ pub struct VmProtection {
     pub newest_unix_ms: Option<u64>,
     pub succeeded: u32,
     pub failed: u32,
-    /// Longest time without a new, complete recovery point.
+    /// The longest time between two recovery points, or in which it had `gaps` without a break.
     pub longest_gap_ms: u64,
     /// Whether it has `gaps`.
     pub had_gap: Option<bool>,
@@ -245,6 +253,9 @@ pub struct VmProtection {
 pub struct StatisticsQuery {
     pub vm: String,
     pub group: String,
+    /// IANA name of the time zone in which days begin; UTC unless given.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub zone: String,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -252,7 +263,7 @@ pub struct StatisticsAnswer {
     pub statistics: BackupStatistics,
 }
 
-/// Days and months are those of UTC, the current one last.
+/// The current day and month come last. Months are those of UTC.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupStatistics {
     /// They count only the jobs that are still kept.

@@ -56,6 +56,7 @@ struct ExportedJobs {
 
 pub(super) async fn statistics(args: StatisticsArgs, json: bool) -> CommandResult {
     let query = api::StatisticsQuery {
+        zone: String::new(),
         vm: args.vm.unwrap_or_default(),
         group: args.group.unwrap_or_default(),
     };

@@ -52,6 +52,7 @@ pub(super) async fn run(args: ReportArgs, json: bool) -> CommandResult {
         from_unix_ms: args.since,
         to_unix_ms: args.until,
         month: args.month,
+        zone: String::new(),
         format,
     };
     if format != api::ReportFormat::Json {

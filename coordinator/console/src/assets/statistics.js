@@ -3,7 +3,7 @@
 import { ask, query as toQuery } from "./api.js";
 import { backupChart } from "./charts.js";
 import { h } from "./dom.js";
-import { bytes } from "./format.js";
+import { bytes, zone } from "./format.js";
 import { badge, card } from "./parts.js";
 import { table } from "./table.js";
 import { t } from "./texts.js";
@@ -11,7 +11,7 @@ import "./texts/statistics.js";
 
 /** A page is shown also if its statistics cannot be loaded. */
 export function loadStatistics(of) {
-  return ask("GET", `/statistics${toQuery(of)}`).catch(() => ({}));
+  return ask("GET", `/statistics${toQuery({ ...of, zone })}`).catch(() => ({}));
 }
 
 /** Backups of the last week, month and year, and of all time. */

@@ -44,7 +44,7 @@ pub(crate) fn time(unix_ms: Option<u64>) -> String {
 }
 
 /// The day in UTC, such as `2026-12-24`.
-pub(crate) fn day(unix_ms: u64) -> String {
+fn day(unix_ms: u64) -> String {
     time(Some(unix_ms)).chars().take(10).collect()
 }
 

@@ -6,11 +6,12 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use axum::response::Response;
 use outrider_api::{ProtectionReport, ReportFormat, ReportQuery, VmProtection};
-use outrider_coordinator::reports::{self, document, monthly};
+use outrider_coordinator::reports::{self, days, document, monthly};
 use outrider_settings::role::UserRole;
 use outrider_state::State;
 
 use super::DAY_MS;
+use crate::api::runs::time_zone;
 use crate::error::{ApiError, ApiResult};
 use crate::http::call::{Call, MAX_PAGE_SIZE};
 use crate::http::download::attachment;
@@ -33,7 +34,14 @@ pub(super) async fn show(call: Call, query: ReportQuery) -> ApiResult<FormattedR
         }
         Some(month) => of_month(&state, month, now_ms)?,
         None => {
-            reports::build(&call.console.leader, &state, period(&query, &state, now_ms)?, now_ms)
+            let zone = time_zone(&query.zone)?;
+            let asked = period(&query, &state, now_ms)?;
+            let mut report = reports::build(&call.console.leader, &state, asked, now_ms);
+            if !query.zone.is_empty() {
+                report.days = days::count(&state, &(report.from_unix_ms..report.to_unix_ms), &zone);
+                report.zone = query.zone;
+            }
+            report
         }
     };
     report.months = monthly::kept(&state, now_ms).rev().map(|(name, _)| name).collect();

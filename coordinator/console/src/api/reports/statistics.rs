@@ -2,26 +2,29 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use jiff::ToSpan;
+use jiff::civil::Date;
+use jiff::tz::TimeZone;
 use outrider_api::{
     BackupStatistics, BackupTotals, PeriodTotals, StatisticsAnswer, StatisticsQuery,
 };
 use outrider_proto::ids::VmKey;
-use outrider_proto::time::DAY_MS;
 use outrider_state::State;
 use outrider_state::jobs::statistics::{BackupSums, MAX_MONTHS, month_of};
 
+use crate::api::runs::{date_of, time_zone};
 use crate::error::{ApiError, ApiResult};
 use crate::http::call::Call;
-use crate::http::spreadsheet;
 
 /// Number of days that are listed.
-const LISTED_DAYS: u64 = 30;
+const LISTED_DAYS: u8 = 30;
 
 pub(super) async fn show(
     call: Call,
-    StatisticsQuery { vm, group }: StatisticsQuery,
+    StatisticsQuery { vm, group, zone }: StatisticsQuery,
 ) -> ApiResult<StatisticsAnswer> {
     let visible = call.visible();
+    let zone = time_zone(&zone)?;
     let vms: Option<HashSet<VmKey>> = match (vm.as_str(), group.as_str()) {
         ("", "") => None,
         (vm, "") => Some([visible.vm(vm)?].into()),
@@ -30,19 +33,23 @@ pub(super) async fn show(
     };
     let wanted =
         |vm: &VmKey| vms.as_ref().is_none_or(|vms| vms.contains(visible.state.listed_instance(vm)));
-    Ok(StatisticsAnswer { statistics: count(&visible.state, wanted, call.console.now_ms()) })
+    Ok(StatisticsAnswer { statistics: count(&visible.state, wanted, &zone, call.console.now_ms()) })
 }
 
-fn count(state: &State, wanted: impl Fn(&VmKey) -> bool, now_ms: u64) -> BackupStatistics {
-    let mut days: BTreeMap<u64, BackupSums> = BTreeMap::new();
+fn count(
+    state: &State,
+    wanted: impl Fn(&VmKey) -> bool,
+    zone: &TimeZone,
+    now_ms: u64,
+) -> BackupStatistics {
+    let mut days: BTreeMap<Date, BackupSums> = BTreeMap::new();
+    let mut months: BTreeMap<u32, BackupSums> = BTreeMap::new();
+    let mut ever = BackupSums::default();
     for (at_ms, tally) in state.jobs.iter().filter(|job| wanted(&job.vm)).filter_map(BackupSums::of)
     {
-        *days.entry(at_ms / DAY_MS).or_default() += tally;
-    }
-    let (mut months, mut ever) = (BTreeMap::<u32, BackupSums>::new(), BackupSums::default());
-    for (day, tally) in &days {
-        *months.entry(month_of(day * DAY_MS)).or_default() += *tally;
-        ever += *tally;
+        *days.entry(date_of(at_ms, zone)).or_default() += tally;
+        *months.entry(month_of(at_ms)).or_default() += tally;
+        ever += tally;
     }
     for (_, removed) in state.statistics.iter().filter(|(vm, _)| wanted(vm)) {
         for (month, tally) in &removed.months {
@@ -60,11 +67,13 @@ fn count(state: &State, wanted: impl Fn(&VmKey) -> bool, now_ms: u64) -> BackupS
         period,
         totals: totals(tally.copied().unwrap_or_default()),
     };
-    let day = |day| period(spreadsheet::day(day * DAY_MS), days.get(&day));
+    let day = |date: Date| period(date.to_string(), days.get(&date));
     let month = |n: u32| period(format!("{}-{:02}", n / 12, n % 12 + 1), months.get(&n));
-    let (today, this_month) = (now_ms / DAY_MS, month_of(now_ms));
+    let today = date_of(now_ms, zone);
+    let dates = (0..i32::from(LISTED_DAYS)).rev().map(|ago| today.saturating_sub(ago.days()));
+    let this_month = month_of(now_ms);
     BackupStatistics {
-        days: (today.saturating_sub(LISTED_DAYS - 1)..=today).map(day).collect(),
+        days: dates.map(day).collect(),
         months: (this_month - (MAX_MONTHS - 1)..=this_month).map(month).collect(),
         ever: totals(ever),
     }
@@ -72,6 +81,7 @@ fn count(state: &State, wanted: impl Fn(&VmKey) -> bool, now_ms: u64) -> BackupS
 
 #[cfg(test)]
 mod tests {
+    use outrider_proto::time::DAY_MS;
     use outrider_state::Change;
     use outrider_state::pruning::outdated;
     use outrider_state::testing::World;
@@ -93,7 +103,7 @@ mod tests {
                 w.finish(job, epoch, true, None);
             }
         }
-        let before = count(&w.state, |key| *key == vm, w.now);
+        let before = count(&w.state, |key| *key == vm, &TimeZone::UTC, w.now);
         assert_eq!((before.ever.succeeded, before.ever.failed), (40, 10));
         let last = |periods: &[PeriodTotals]| {
             periods.last().map(|p| (p.period.clone(), p.totals.succeeded, p.totals.failed))
@@ -101,7 +111,7 @@ mod tests {
         assert_eq!(last(&before.days), Some(("1971-05-16".to_owned(), 0, 1)));
         assert_eq!(last(&before.months), Some(("1971-05".to_owned(), 1, 1)));
 
-        let prune = outdated(&w.state, w.now - (LISTED_DAYS - 1) * DAY_MS);
+        let prune = outdated(&w.state, w.now - u64::from(LISTED_DAYS - 1) * DAY_MS);
         for _ in 0..2 {
             w.apply(Change::Prune(Box::new(prune.clone())));
         }
@@ -109,6 +119,6 @@ mod tests {
         assert_eq!(w.state.statistics[&vm].months.len(), MAX_MONTHS as usize);
         let stored = serde_json::to_vec(&w.state).expect("JSON");
         let state: State = serde_json::from_slice(&stored).expect("reads back");
-        assert_eq!(count(&state, |key| *key == vm, w.now), before);
+        assert_eq!(count(&state, |key| *key == vm, &TimeZone::UTC, w.now), before);
     }
 }

@@ -4,7 +4,7 @@ import { ask, query as toQuery } from "../api.js";
 import { backupChart } from "../charts.js";
 import { h } from "../dom.js";
 import { choice, filter } from "../filters.js";
-import { day, duration, moment } from "../format.js";
+import { day, duration, moment, zone } from "../format.js";
 import { actor, badge, card, changedValues, condition, failure, field, kindTag, pageTitle, tabs, vmName } from "../parts.js";
 /** @import { PARAMETERS } from "../parameters.js" */
 import { address, definePage } from "../routes.js";
@@ -12,7 +12,7 @@ import { describeObjectives, recoveryColumns } from "../recovery.js";
 import { describeRetention } from "../retention-picker.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
-import { t, word } from "../texts.js";
+import { language, t, word } from "../texts.js";
 import "../texts/people.js";
 import "../texts/report.js";
 
@@ -31,9 +31,12 @@ function verdict(/** @type {Api.ProtectionReport} */ { scheduled, throughout, si
   return [scheduled === total ? "good" : "plain", t("allThroughout", { n: scheduled })];
 }
 
-function chart(/** @type {Api.ReportDay[]} */ days) {
+/** A kept report has the days of UTC. */
+function chart(/** @type {Api.ProtectionReport} */ { days, zone: dayZone }) {
   const [good, bad] = ["succeeded", "failed"].map((name) => days.reduce((sum, one) => sum + one[name], 0));
-  return backupChart(days.map((one) => ({ ...one, period: new Date(one.unix_ms).toISOString().slice(0, 10) })), t("runsInAll", { good, bad }));
+  const format = new Intl.DateTimeFormat(language, { dateStyle: "medium", timeZone: dayZone || "UTC" });
+  const periods = days.map((one) => ({ ...one, period: format.format(one.unix_ms) }));
+  return backupChart(periods, t("runsInAll", { good, bad }) + (dayZone ? "" : " (UTC)"));
 }
 
 function kept(/** @type {Api.VmProtection} */ vm) {
@@ -96,7 +99,7 @@ function proven(/** @type {Api.VmProtection} */ vm) {
 /** The address of the report that the page's parameters ask for. Both of its days belong to the period. */
 function reportPath(/** @type {typeof PARAMETERS.report} */ { month, days, from, to }, format = "") {
   const time = (text, clock) => text && new Date(`${text}T${clock}`).getTime();
-  return /** @type {const} */ (`/report${toQuery(month ? { month, format } : { days, from_unix_ms: time(from, "00:00"), to_unix_ms: time(to, "24:00"), format })}`);
+  return /** @type {const} */ (`/report${toQuery(month ? { month, format } : { days, from_unix_ms: time(from, "00:00"), to_unix_ms: time(to, "24:00"), zone, format })}`);
 }
 
 function periodForm(/** @type {typeof PARAMETERS.report} */ parameters, months = []) {
@@ -118,16 +121,17 @@ function vmSections(/** @type {Api.ProtectionReport} */ { vms, created_unix_ms: 
   const count = (title, key) => ({ title, number: true, sort: (vm) => vm[key], cell: (vm) => vm[key] });
   const inPeriod = [
     name,
-    { title: t("group"), sort: (vm) => vm.group, cell: (vm) => vm.group || t("none") },
+    { title: t("group"), text: true, sort: (vm) => vm.group, cell: (vm) => vm.group || t("none") },
     { title: t("inPeriod"), text: true, sort: (vm) => vm.longest_gap_ms, cell: kept },
-    { title: word("fact", "restore"), sort: (vm) => vm.proven_unix_ms ?? 0, cell: proven },
+    { title: word("fact", "restore"), text: true, sort: (vm) => vm.proven_unix_ms ?? 0, cell: proven },
     count(t("completed"), "succeeded"),
     count(t("failedOnly"), "failed"),
     count(t("report.copies"), "copies_succeeded"),
+    { ...count(t("report.failedCopies"), "copies_failed"), cell: (vm) => (vm.copies_failed > 0 ? badge("warn", String(vm.copies_failed)) : 0) },
   ];
   return [
     section(t("report.protection"), inPeriod, vms, { key: (vm) => vm.vm, search: (vm) => `${vm.name} ${vm.group}` }),
-    section(t("report.recovery", { day: day(at) }), [name, { title: t("condition"), cell: condition }, count(t("points"), "points"), ...recoveryColumns(moment).map((column) => ({ ...column, text: true }))], vms, { key: (vm) => vm.vm }),
+    section(t("report.recovery", { day: day(at) }), [name, { title: t("condition"), cell: condition }, count(t("points"), "points"), ...recoveryColumns(moment).map((column) => ({ ...column, text: true }))], vms, { key: (vm) => vm.vm, search: (vm) => vm.name }),
   ];
 }
 
@@ -184,7 +188,7 @@ export const report = definePage("report", {
       h("div", { class: "answer" }, h("h2", null, badge(level, sentence)), data.scheduled > 0 && h("p", null, t("provenOf", { n: data.proven, of: data.scheduled }))),
       isCut && h("p", null, badge("warn", t("report.cut", { n: MAX_ROWS }))),
       exceptionSection(data),
-      data.total > 0 && [chart(data.days), vmSections(data)],
+      data.total > 0 && [chart(data), vmSections(data)],
       eventSection(data),
       policySection(data),
       restoreSection(data),
