@@ -128,7 +128,7 @@ codes! {
          or let backups continue without it (`--pre-hook-must-succeed=false`).";
     STREAM_FAILED = "OUT-N-0033", Refused, "A stream was not stored: its command failed, or its data was incomplete or invalid.", "Correct what the error names, and back the stream up again.";
     WAL_GAP = "OUT-C-0163", Broken, "A file is missing in the middle of a WAL archive.", "Recover to a time before that file or from a later base backup, or read the archive from an off-site copy.";
-    SECOND_OPERATOR = "OUT-C-0121", Refused, "A second operator has to agree to this deletion.", "Ask another operator to run the same command under their own name within seven days.";
+    SECOND_OPERATOR = "OUT-C-0121", Refused, "A second operator has to agree to this deletion.", "Ask another operator to approve the request within seven days; the alarms list it.";
     TARGET_REFUSED = "OUT-C-0141", Refused, "No such target, copy policy or off-site copy, or its name or address is in use.", "List them with `outrider target list`, `outrider target policy list` or `outrider target points`.";
     TARGET_FAILED = "OUT-C-0142", Refused, "The target did not pass its test, or no storage node could test it.", "Correct what the error names: the address, the credentials, the bucket's Object Lock, or the network of the storage node.";
     STANDBY_REFUSED = "OUT-C-0181", Refused, "The standby does not exist, or its state does not allow this operation.", "`outrider standby show VM` shows its state and what to do.";

@@ -4,6 +4,7 @@
 
 mod access;
 mod alerts;
+mod approvals;
 mod confirmations;
 mod coordinators;
 pub(crate) mod events;
@@ -46,6 +47,7 @@ static ROUTE_GROUPS: LazyLock<Vec<RouteGroup>> = LazyLock::new(|| {
         ("Status", status::routes()),
         ("Status", support::routes()),
         ("Alarms and notifications", alerts::routes()),
+        ("Alarms and notifications", approvals::routes()),
         ("Alarms and notifications", confirmations::routes()),
         ("First run", setup::routes()),
         ("Events", events::routes()),

@@ -12,6 +12,7 @@
 mod access;
 mod advice;
 mod alerts;
+mod approvals;
 pub mod call;
 mod confirmations;
 mod coordinators;
@@ -48,6 +49,7 @@ mod vms;
 pub use access::*;
 pub use advice::*;
 pub use alerts::*;
+pub use approvals::*;
 pub use confirmations::*;
 pub use coordinators::*;
 pub use copy_loss::*;

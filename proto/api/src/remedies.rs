@@ -95,6 +95,10 @@ pub enum Remedy {
         /// Null for all VMs.
         vm: Option<RemedyVm>,
     },
+    /// `GET /approvals` says whether the caller may.
+    ApproveRequest {
+        request: String,
+    },
     OperateStandby {
         vm: RemedyVm,
         operation: RemedyOperation,
@@ -200,6 +204,7 @@ impl Remedy {
             Self::ConfirmCopyStop { target, vm } => {
                 command("target confirm-stop").object(target).option("--vm", vm.as_ref())
             }
+            Self::ApproveRequest { request } => command("alarm approve").object(request),
             Self::OperateStandby { vm, operation } => command(operation.words()).vm(vm),
         };
         line.into_text()

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use outrider_api as api;
+use outrider_api::call::Endpoint;
 use outrider_client::Operator;
 use outrider_terminal::{CommandError, CommandResult, output};
 
@@ -26,6 +27,18 @@ pub(super) enum Command {
         #[arg(long, conflicts_with = "note")]
         undo: bool,
     },
+    /// Carry out what another operator has asked for, as its alarm approval-pending shows it
+    Approve(RequestChoice),
+    /// End a request for approval without carrying it out
+    Reject(RequestChoice),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RequestChoice {
+    /// The id of the request, which the object of its alarm has
+    request: String,
+    #[command(flatten)]
+    connection: Connection,
 }
 
 #[derive(Debug, Args)]
@@ -58,8 +71,32 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             found.alarms.retain(|alarm| selection.matches(alarm));
             print(found, json, list);
         }
+        Command::Approve(choice) => {
+            choice.end(api::approval_calls::approve(), "approved and done", json).await?;
+        }
+        Command::Reject(choice) => {
+            choice.end(api::approval_calls::reject(), "rejected", json).await?;
+        }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+impl RequestChoice {
+    async fn end(
+        &self,
+        call: Endpoint<api::Empty, api::PendingApproval>,
+        result: &str,
+        json: bool,
+    ) -> Result<(), CommandError> {
+        let request = self.connection.open()?.call(call.of(&self.request), &api::Empty {}).await?;
+
+        if json {
+            output::result(true, &request);
+        } else {
+            println!("the request of {} is {result} ({})", request.asked_by, request.what);
+        }
+        Ok(())
+    }
 }
 
 /// The coordinator's alarms, and those that only this command can detect.

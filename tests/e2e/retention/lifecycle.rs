@@ -119,7 +119,7 @@ async fn a_retention_policy_expires_points_and_explains_why_others_stay() {
     );
     // A rule that keeps less takes effect when a second operator wants it, too.
     let set = ["group", "retention", "set", "daily", "--keep-last", "1"];
-    refused(&fabric, &set, "a second operator runs the same command");
+    refused(&fabric, &set, "a second operator approves it");
     refused(&fabric, &set, "(change retention: daily, groups/daily keep");
     let agreed = tokio::task::block_in_place(|| fabric.operator.cli_as(&second, &set));
     assert_eq!(agreed.code, Some(0), "{agreed:?}");

@@ -256,7 +256,7 @@ async fn layout_commands_leave_a_locked_point_its_replicas_and_a_lost_machine_ca
     refused(&fabric, &["storage", "layout", "apply", "--replicas", "1"], "at least 2 replicas");
     let shrink = ["storage", "layout", "apply", "--replicas", "2"];
     for command in [&shrink[..], &["storage", "remove", "s3", "--force"]] {
-        refused(&fabric, command, "a second operator runs the same command");
+        refused(&fabric, command, "a second operator approves it");
         let agreed = tokio::task::block_in_place(|| fabric.operator.cli_as(&second, command));
         assert_eq!(agreed.code, Some(0), "{agreed:?}");
     }

@@ -18,6 +18,10 @@ pub struct Approvals(BTreeMap<String, ApprovalRequest>);
 pub struct ApprovalRequest {
     pub by: String,
     pub at_ms: u64,
+    /// What an approval carries out, as the leader has encoded it. Empty: the second operator has to
+    /// repeat the request.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub operation: String,
 }
 
 impl ApprovalRequest {
@@ -37,9 +41,9 @@ impl Approvals {
     }
 
     /// Records a request. One that waits already stays as it is.
-    pub(crate) fn ask(&mut self, what: String, by: String, now: u64) {
-        self.0.retain(|_, asked| asked.expires_ms() > now);
-        self.0.entry(what).or_insert(ApprovalRequest { by, at_ms: now });
+    pub(crate) fn ask(&mut self, what: String, request: ApprovalRequest) {
+        self.0.retain(|_, asked| asked.expires_ms() > request.at_ms);
+        self.0.entry(what).or_insert(request);
         while self.0.len() > MAX_PENDING {
             let oldest = self.0.iter().min_by_key(|(_, asked)| asked.at_ms);
             let Some(oldest) = oldest.map(|(what, _)| what.clone()) else { return };
@@ -47,7 +51,7 @@ impl Approvals {
         }
     }
 
-    /// Removes a request that was carried out.
+    /// Removes a request that was carried out or rejected.
     pub(crate) fn settle(&mut self, what: &str) {
         self.0.remove(what);
     }
@@ -59,9 +63,11 @@ mod tests {
 
     #[test]
     fn a_request_waits_for_a_week_and_the_first_one_counts() {
+        let request =
+            |by: &str, at_ms| ApprovalRequest { by: by.into(), at_ms, operation: String::new() };
         let mut approvals = Approvals::default();
-        approvals.ask("delete a".into(), "anna".into(), 1_000);
-        approvals.ask("delete a".into(), "ben".into(), 2_000);
+        approvals.ask("delete a".into(), request("anna", 1_000));
+        approvals.ask("delete a".into(), request("ben", 2_000));
         let waiting = |approvals: &Approvals, now| {
             approvals
                 .waiting(now)
@@ -71,7 +77,7 @@ mod tests {
         assert_eq!(waiting(&approvals, 3_000).as_deref(), Some("anna"));
         assert_eq!(waiting(&approvals, 1_000 + APPROVAL_TIMEOUT_MS), None);
         for n in 0..MAX_PENDING as u64 {
-            approvals.ask(format!("delete {n}"), "ben".into(), 3_000 + n);
+            approvals.ask(format!("delete {n}"), request("ben", 3_000 + n));
         }
         assert_eq!(
             (approvals.0.len(), waiting(&approvals, 4_000)),

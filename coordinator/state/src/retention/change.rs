@@ -5,6 +5,7 @@ use outrider_proto::root::Root;
 use outrider_settings::retention::RetentionRule;
 use serde::{Deserialize, Serialize};
 
+use super::approvals::ApprovalRequest;
 use super::dates::SavedTimers;
 use super::locks::ReportedLock;
 use super::{DeleteMode, Hold};
@@ -98,8 +99,11 @@ pub enum RetentionChange {
     Ask {
         what: String,
         by: String,
+        /// See [`ApprovalRequest::operation`].
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        operation: String,
     },
-    /// Two operators asked for it, and it was carried out.
+    /// Ends a request that was carried out, rejected or replaced.
     Settle {
         what: String,
     },
@@ -209,8 +213,8 @@ impl State {
                 self.retention.dates.timers = timers;
                 Outcome::Done
             }
-            RetentionChange::Ask { what, by } => {
-                self.retention.approvals.ask(what, by, now);
+            RetentionChange::Ask { what, by, operation } => {
+                self.retention.approvals.ask(what, ApprovalRequest { by, at_ms: now, operation });
                 Outcome::Done
             }
             RetentionChange::Settle { what } => {

@@ -12,5 +12,10 @@ addTexts({
   "alarms.acknowledged": ["Acknowledged, and still active", "Quittiert und weiter aktiv", "已确认，仍处于活动状态"],
   "alarms.allAcknowledged": ["All active alarms are acknowledged.", "Alle aktiven Alarme sind quittiert.", "所有活动告警均已确认。"],
   "alarms.by": ["Acknowledged by {name}", "Quittiert von {name}", "已由 {name} 确认"],
+  "alarms.approve": ["Approve the request", "Anfrage freigeben", "批准请求"],
+  "alarms.reject": ["Reject the request", "Anfrage ablehnen", "拒绝请求"],
+  "alarms.withdrawRequest": ["Withdraw the request", "Anfrage zurückziehen", "撤回请求"],
+  "alarms.lapses": ["Asked: {asked}. Lapses: {end}.", "Angefragt: {asked}. Verfällt: {end}.", "请求时间：{asked}。失效时间：{end}。"],
+  "alarms.ownRequest": ["Another administrator has to approve your request.", "Ein anderer Administrator muss Ihre Anfrage freigeben.", "您的请求须由另一位管理员批准。"],
   "alarms.undo": ["Withdraw", "Zurücknehmen", "撤回"],
 });

@@ -1,8 +1,9 @@
 //! Lets two operators decide together about deletions, if the coordinators are set up for that.
 //!
-//! The second operator runs the same command as the first one.
+//! The second operator approves the request of the first one, or makes the same request.
 
-use outrider_control::approvals;
+use outrider_api::advice;
+use outrider_control::approvals::{self, WaitingRequest};
 use outrider_proto::error_code;
 use outrider_proto::status::status;
 use outrider_state::offsite::TargetChange;
@@ -14,6 +15,12 @@ use tonic::Status;
 use crate::access::{actor, values, wording};
 use crate::api::operator::OperatorService;
 use crate::api::refused;
+
+/// Which of the two operators a caller is.
+pub(crate) enum ApprovalRole {
+    Asks { by: String },
+    Approves { first: String },
+}
 
 impl OperatorService {
     /// Makes a change, if another operator has asked for the same. `identity` differs for any two
@@ -37,47 +44,88 @@ impl OperatorService {
         change: &Change,
         identity: &str,
     ) -> Result<(), Status> {
-        match self.leader.settings().retention.needs_approval() {
-            true => Box::pin(self.check_approval(change, identity)).await,
-            false => Ok(()),
+        match self.approval_role(identity)? {
+            None => Ok(()),
+            Some(ApprovalRole::Approves { first }) => {
+                tracing::info!(operator = self.caller.name, first, "a second operator agrees");
+                Ok(())
+            }
+            Some(ApprovalRole::Asks { by }) => Err(Box::pin(self.ask(change, identity, by)).await?),
         }
     }
 
-    async fn check_approval(&self, change: &Change, identity: &str) -> Result<(), Status> {
-        let needs_local_approver = self.leader.settings().retention.local_approver;
-        let may_approve = !needs_local_approver || self.read(actor::is_local);
-        let by = self.read(|state| accountable(state, &self.caller.name))?;
+    /// What a change with this identity would be for the caller. `None`: it needs no approval.
+    pub(crate) fn approval_role(&self, identity: &str) -> Result<Option<ApprovalRole>, Status> {
+        if !self.leader.settings().retention.needs_approval() {
+            return Ok(None);
+        }
 
-        let (key, first) = match self.read(|state| approvals::find(state, identity, self.now())) {
-            Some((key, first)) if first.by == by => (key, first),
-            Some((key, first)) if may_approve => {
-                let what = approvals::description(&key);
-                tracing::info!(operator = by, first = first.by, what, "a second operator agrees");
-                return Ok(());
-            }
+        self.read(|state| {
+            let by = accountable(state, &self.caller.name)?;
+            let first = approvals::find(state, identity, self.now()).map(|first| first.request.by);
+
+            Ok(Some(match first.filter(|first| *first != by && self.may_be_approver(state)) {
+                Some(first) => ApprovalRole::Approves { first },
+                None => ApprovalRole::Asks { by },
+            }))
+        })
+    }
+
+    pub(super) fn may_be_approver(&self, state: &State) -> bool {
+        !self.leader.settings().retention.local_approver || actor::is_local(state)
+    }
+
+    /// Records a request unless it waits already, and returns the refusal that says so.
+    async fn ask(&self, change: &Change, identity: &str, by: String) -> Result<Status, Status> {
+        let state = self.read(State::clone);
+        let key = approvals::key(&self.describe_request(change), identity);
+        let mut operation = approvals::encode(&state, change);
+        let record = |operation| {
+            let ask = RetentionChange::Ask { what: key.clone(), by: by.clone(), operation };
+            Change::Retention(Box::new(ask))
+        };
+        if !state.members.knows(&record(operation.clone())) {
+            operation.clear();
+        }
+
+        let earlier = approvals::find(&state, identity, self.now());
+        let is_same = |earlier: &WaitingRequest| {
+            earlier.request.by == by
+                && earlier.key == key
+                && (operation.is_empty() || earlier.change(&state).is_ok())
+        };
+        let waiting = match earlier {
+            Some(earlier) if is_same(&earlier) => earlier,
             // The request becomes this caller's, so a local user who asked first can approve.
             earlier => {
-                let key = approvals::key(&self.describe_request(change), identity);
-                self.ask(&key, &by, earlier.map(|(key, _)| key)).await?;
-                (key, ApprovalRequest { by, at_ms: self.now() })
+                self.replace_request(earlier, record(operation.clone())).await?;
+                let request = ApprovalRequest { by, at_ms: self.now(), operation };
+                WaitingRequest { key, request }
             }
         };
 
-        let what = approvals::description(&key);
-        let condition = approvals::condition(&first, needs_local_approver);
-        let message = format!("{} has asked for this ({what}); {condition}", first.by);
-        Err(status(&error_code::SECOND_OPERATOR, message))
+        let condition = waiting.condition(&state, self.leader.settings().retention.local_approver);
+        let by = &waiting.request.by;
+        let what = waiting.description();
+        let advice = advice!("{by} has asked for this ({what}); {}", condition);
+        Ok(advice.into_status(|message| status(&error_code::SECOND_OPERATOR, message)))
     }
 
-    /// Records a request, in the place of an earlier one.
-    async fn ask(&self, key: &str, by: &str, earlier_key: Option<String>) -> Result<(), Status> {
-        let ask = RetentionChange::Ask { what: key.to_owned(), by: by.to_owned() };
-        let Some(what) = earlier_key else { return self.keep(ask).await };
+    /// As one change, the two have one entry, which does not claim an approval.
+    async fn replace_request(
+        &self,
+        earlier: Option<WaitingRequest>,
+        ask: Change,
+    ) -> Result<(), Status> {
+        let change = match earlier {
+            Some(WaitingRequest { key: what, .. }) => {
+                let end = Change::Retention(Box::new(RetentionChange::Settle { what }));
+                Change::Many(vec![end, ask])
+            }
+            None => ask,
+        };
 
-        // As one change, the two have one entry, which does not claim an approval.
-        let both =
-            [RetentionChange::Settle { what }, ask].map(|it| Change::Retention(Box::new(it)));
-        self.propose(Change::Many(both.into())).await.map(drop)
+        self.propose(change).await.map(drop)
     }
 
     /// A request reads like the audit entry that it would make.
@@ -110,7 +158,7 @@ impl OperatorService {
     /// Ends a request that was carried out.
     pub(crate) async fn settled(&self, identity: &str) -> Result<(), Status> {
         match self.read(|state| approvals::find(state, identity, self.now())) {
-            Some((what, _)) => self.keep(RetentionChange::Settle { what }).await,
+            Some(waiting) => self.keep(RetentionChange::Settle { what: waiting.key }).await,
             None => Ok(()),
         }
     }
@@ -129,7 +177,7 @@ fn edits_settings(change: &Change) -> bool {
 
 /// The person behind a caller, so that one person cannot both ask and agree. An operator has the same
 /// name with a certificate as in the console, and an API token stands for whoever created it.
-fn accountable(state: &State, caller: &str) -> Result<String, Status> {
+pub(super) fn accountable(state: &State, caller: &str) -> Result<String, Status> {
     let person = match caller.strip_prefix("token/") {
         Some(name) => {
             let token = state.access.tokens.values().find(|token| token.name == name);
