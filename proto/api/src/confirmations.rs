@@ -4,13 +4,15 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::call::calls;
+use crate::copy_loss::CopyLoss;
 
 calls! {
     confirmation_calls;
 
     /// what an action that an alarm proposes would do, and whether it can be undone; changes nothing
     preview: POST "/confirmations/preview" (ConfirmationRequest) -> ConfirmationPreview, Admin,
-        unaudited, leader_only, idempotent, example(r#"{"action": "accept_retention", "group": "nightly"}"#);
+        unaudited, leader_only, idempotent, previews,
+        example(r#"{"action": "accept_retention", "group": "nightly"}"#);
 }
 
 /// An action with the objects that its own call takes.
@@ -31,6 +33,9 @@ pub struct ConfirmationRequest {
     pub node: String,
     #[serde(default)]
     pub point_ids: Vec<String>,
+    /// The id of a request that waits for a second operator.
+    #[serde(default)]
+    pub request: String,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize, ToSchema)]
@@ -48,6 +53,7 @@ pub enum ConfirmedAction {
     ConfirmCopyStop,
     LeaveGroup,
     AcceptIncomplete,
+    ApproveRequest,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -56,6 +62,10 @@ pub struct ConfirmationPreview {
     pub effects: Vec<String>,
     /// Those of the first 100 VMs and targets. The sentences have the totals.
     pub losses: Vec<LostPoints>,
+    /// The off-site copies and other protection that end.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub copy_loss: CopyLoss,
     /// Whether and how it can be undone.
     pub undo: String,
     /// What a person should type before an action that destroys data; empty for other actions.

@@ -22,9 +22,10 @@ calls! {
     transfer_leader: POST "/leader/transfer" (TransferLeaderRequest) -> NewLeader, Admin,
         example(r#"{"id": 2}"#);
     /// confirm a recovery of the coordinators, so that deletions resume
-    confirm_recovery: POST "/recovery/confirm" (Empty) -> RecoveryConfirmation, Admin, idempotent;
+    confirm_recovery: POST "/recovery/confirm" (Empty) -> RecoveryConfirmation, Admin, idempotent,
+        confirms;
     /// confirm a clock that is before the newest recovery point, so that retention resumes
-    confirm_clock: POST "/clock/confirm" (Empty) -> ClockConfirmation, Admin, idempotent;
+    confirm_clock: POST "/clock/confirm" (Empty) -> ClockConfirmation, Admin, idempotent, confirms;
     /// the key-encryption keys by id, and which coordinator has which
     keys: GET "/keys" () -> KeyStatus, Admin, leader_only;
     /// activate a key that every coordinator has

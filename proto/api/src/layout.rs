@@ -1,6 +1,7 @@
 //! The layout: which storage nodes keep the replicas of each placement group.
 
 use outrider_proto::rpc;
+use outrider_proto::shell::quote;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -12,27 +13,30 @@ calls! {
     layout_calls;
 
     /// which storage nodes keep each placement group, and what is moving
-    show: GET "/storage/layout" () -> StorageLayout, Viewer, leader_only;
+    show: GET "/storage/layout" () -> StorageLayout, Viewer, leader_only, previews;
     /// what applying the layout would move; changes nothing
     plan: POST "/storage/layout/plan" (ApplyLayoutRequest) -> StorageLayout, Admin, unaudited,
-        idempotent;
+        idempotent, previews;
     /// rebalance data across all storage nodes, new ones included
-    apply: POST "/storage/layout/apply" (ApplyLayoutRequest) -> StorageLayout, Admin,
+    apply: POST "/storage/layout/apply" (ApplyLayoutRequest) -> StorageLayout, Admin, edits,
         example(r#"{"copies": 3}"#);
     /// move all replicas off a storage node, or cancel that
-    drain: POST "/storage/nodes/{node}/drain" (DrainRequest) -> StorageLayout, Admin, example("{}");
+    drain: POST "/storage/nodes/{node}/drain" (DrainRequest) -> StorageLayout, Admin, previews,
+        edits, example("{}");
     /// let a new storage node take the place of this one
-    replace: POST "/storage/nodes/{node}/replace" (ReplaceNodeRequest) -> StorageLayout, Admin;
+    replace: POST "/storage/nodes/{node}/replace" (ReplaceNodeRequest) -> StorageLayout, Admin,
+        previews, edits;
     /// set a storage node's capacity for the next layout
     set_capacity: POST "/storage/nodes/{node}/capacity" (NodeCapacityRequest) -> StorageLayout,
-        Admin;
+        Admin, edits;
     /// set a storage node's zone (failure domain) for the next layout
-    set_zone: POST "/storage/nodes/{node}/zone" (NodeZoneRequest) -> StorageLayout, Admin;
+    set_zone: POST "/storage/nodes/{node}/zone" (NodeZoneRequest) -> StorageLayout, Admin, edits;
     /// remove a drained or lost storage node
-    remove: DELETE "/storage/nodes/{node}" (RemoveNodeRequest) -> StorageLayout, Admin;
+    remove: DELETE "/storage/nodes/{node}" (RemoveNodeRequest) -> StorageLayout, Admin, previews,
+        edits;
     /// let a storage node whose disk was replaced or lost continue with an empty data folder
     accept_empty: POST "/storage/nodes/{node}/accept-empty" (Empty) -> StorageLayout, Admin,
-        idempotent;
+        idempotent, confirms;
 }
 
 view! {
@@ -72,6 +76,33 @@ pub struct StorageLayout {
     /// The names of the storage nodes that have left the fabric.
     #[serde(default)]
     pub removed_nodes: Vec<String>,
+    /// The targets whose storage node is leaving the fabric, or has left it.
+    #[serde(default)]
+    pub stranded_targets: Vec<StrandedTarget>,
+    /// Of a plan: a second operator has to agree to the change.
+    #[serde(default)]
+    pub needs_approval: bool,
+}
+
+/// A target that only one storage node may work on. Its copies stop without that node.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct StrandedTarget {
+    pub target: String,
+    pub node: String,
+}
+
+impl StrandedTarget {
+    /// Says what is lost, and how to keep it.
+    #[must_use]
+    pub fn warning(&self) -> String {
+        let Self { target, node } = self;
+
+        format!(
+            "the off-site copies to target {target:?} stop without storage node {node}; give it \
+             another node with `outrider target edit {} --node NODE`",
+            quote(target)
+        )
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -139,11 +170,14 @@ pub struct DrainRequest {
     pub dry_run: bool,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReplaceNodeRequest {
     /// The storage node that takes its place; it has joined and keeps nothing yet.
     pub new: String,
+    /// Only answer what would happen.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
@@ -153,6 +187,12 @@ pub struct RemoveNodeRequest {
     pub force: bool,
     /// With `force`: also if no other node has some of its data. Recovery points are lost then.
     pub lose_data: bool,
+    /// Also if the off-site copies to a target stop without this node.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reduce_protection: bool,
+    /// Only answer what would happen.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]

@@ -14,7 +14,8 @@ use crate::point_access::{
     ReadAccessRequest,
 };
 use crate::retention::{
-    DeletePointsRequest, HoldRequest, LockRequest, LockedPoints, PointIds, RetainedPoints,
+    DeletePointsRequest, HoldRequest, LockRequest, LockedPoints, PointActionPreview,
+    PointActionRequest, PointIds, RetainedPoints,
 };
 use crate::targets::PointCopy;
 use crate::verification::{NewVerification, TestRestoreResult, VerificationResult};
@@ -42,17 +43,20 @@ calls! {
         certificate_only, idempotent, example(r#"{"level": "presence", "took_ms": 40}"#);
     /// recovery points that are deleted and not removed yet
     list_deleted: GET "/points/deleted" (DeletedPointQuery) -> DeletedPointPage, Viewer, unscoped;
+    /// what deleting, holding or locking recovery points would do; changes nothing
+    preview: POST "/points/preview" (PointActionRequest) -> PointActionPreview, Admin, unaudited,
+        idempotent, previews, example(r#"{"action": "delete", "point_ids": ["3f2a9c1e"]}"#);
     /// delete recovery points; they can be undeleted until the delete delay is over
-    delete: POST "/points/delete" (DeletePointsRequest) -> RetainedPoints, Admin;
+    delete: POST "/points/delete" (DeletePointsRequest) -> RetainedPoints, Admin, confirms;
     /// bring deleted recovery points back, and hold them
     undelete: POST "/points/undelete" (PointIds) -> RetainedPoints, Admin;
     /// keep recovery points until they are released, whatever the retention policy says
-    hold: POST "/points/hold" (HoldRequest) -> RetainedPoints, Admin, idempotent,
+    hold: POST "/points/hold" (HoldRequest) -> RetainedPoints, Admin, idempotent, confirms,
         example(r#"{"point_ids": ["3f2a9c1e"], "why": "legal hold"}"#);
     /// end holds
-    release: POST "/points/release" (PointIds) -> RetainedPoints, Admin, idempotent;
+    release: POST "/points/release" (PointIds) -> RetainedPoints, Admin, idempotent, confirms;
     /// make recovery points immutable until a time; the storage nodes enforce it
-    lock: POST "/points/lock" (LockRequest) -> LockedPoints, Admin, idempotent,
+    lock: POST "/points/lock" (LockRequest) -> LockedPoints, Admin, idempotent, confirms,
         example(r#"{"point_ids": ["3f2a9c1e"], "until_unix_ms": 1830000000000}"#);
     /// the ticket and the keys with which the command line reads a recovery point
     read_access: POST "/points/read-access" (ReadAccessRequest) -> ReadAccess, Admin,
@@ -101,6 +105,10 @@ view! {
         /// Set if it follows an unusual change that is not cleared, so that it may be encrypted.
         #[serde(default)]
         change_warning: String,
+        /// What speaks against restoring it: `may-be-encrypted`, `damaged`, `unreadable`, `suspect`,
+        /// `failed-check` or `incomplete`. Absent if nothing does, and without coordinators.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        doubts: Vec<String> = Vec::new(),
         /// It is still being checked for unusual change, or waits for that.
         unassessed: bool,
         /// Id of the restore that has discarded this state; empty for a backup. Such a point is never the latest one.

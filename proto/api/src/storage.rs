@@ -22,7 +22,7 @@ calls! {
     /// start garbage collection now instead of at the next interval
     run_gc: POST "/storage/gc/run" (Empty) -> GarbageCollection, Admin, idempotent;
     /// confirm a garbage collection that would remove an unusual share of the data
-    confirm_gc: POST "/storage/gc/confirm" (Empty) -> GarbageCollection, Admin;
+    confirm_gc: POST "/storage/gc/confirm" (Empty) -> GarbageCollection, Admin, confirms;
     /// have storage nodes read back and repair their data, or get the progress of that
     verify: POST "/storage/verify" (VerifyStorageRequest) -> StorageVerificationProgress, Operator,
         unscoped, unaudited, idempotent, example(r#"{"node": "s1"}"#);

@@ -33,6 +33,7 @@ const REMEDIES: &[(&str, &str, Reaction)] = &[
     ("list_standbys", "", Link),
     ("list_storage_nodes", "", Link),
     ("list_targets", "", Link),
+    ("approve_request", "request=1", Link),
     ("restore", "vm=web", Link),
     ("edit_group", "group=short setting=schedule", Link),
     ("operate_standby", "vm=web operation=undo", Link),
@@ -56,7 +57,7 @@ const REMEDIES: &[(&str, &str, Reaction)] = &[
     ("accept_empty_node", "node=s1", Asks("No other storage node has 100% of the backup data")),
     ("confirm_copy_stop", "target=nas", Asks("get no copy on target \"nas\": web")),
     ("resume_group", "group=short", Says("The schedule continues.")),
-    ("resume_vm", "vm=web", Says("The schedule continues.")),
+    ("resume_vm", "vm=web", Says("Scheduled backups of 1 VM continue.")),
     ("back_up", "vm=new", Says("The backup has started.")),
     ("check_consistency", "vm=other", Says("The backup has started.")),
 ];
@@ -124,7 +125,7 @@ async fn a_message_names_the_controls_of_the_console_instead_of_options() {
         ),
         (
             "turn it off with --stop-at-end=false",
-            "turn it off with Stop backups when the window closes",
+            "turn it off with Stop backups when the window closes unticked",
         ),
         ("use `--planned`", "use Planned failover"),
         ("add --kit FILE", "add the command-line option --kit"),
@@ -139,7 +140,7 @@ async fn a_message_names_the_controls_of_the_console_instead_of_options() {
     }
 }
 
-fn remedy(action: &str, arguments: &str) -> Value {
+pub(super) fn remedy(action: &str, arguments: &str) -> Value {
     let mut remedy = json!({ "action": action });
     for (key, value) in arguments.split(' ').filter_map(|argument| argument.split_once('=')) {
         remedy[key] = match key {
@@ -152,7 +153,7 @@ fn remedy(action: &str, arguments: &str) -> Value {
 
 /// Moves `web` to a group that keeps only three of its six points, and has no off-site copies.
 /// Deletes the VM `old`. Returns the oldest point of `web`, which is held.
-async fn prepare_troubles(fabric: &Fabric) -> String {
+pub(super) async fn prepare_troubles(fabric: &Fabric) -> String {
     for name in ["web", "old", "new", "other"] {
         fabric.vm(name, "alpha", 4 * MIB).await;
     }
@@ -177,9 +178,9 @@ async fn prepare_troubles(fabric: &Fabric) -> String {
     held_point
 }
 
-async fn check_remedy(browser: &Browser, remedy: &Value, reaction: Reaction) {
-    let action = remedy["action"].as_str().expect("an action");
-    let show_button = format!(
+/// Puts the button of a remedy on the page, with the id `remedy`. Returns its tag.
+pub(super) fn show_button(browser: &Browser, remedy: &Value) -> Value {
+    let script = format!(
         "return import('/assets/remedies.js').then((module) => {{ \
             const [button] = module.remedyButtons([{remedy}]); \
             document.getElementById('remedy')?.remove(); \
@@ -187,7 +188,12 @@ async fn check_remedy(browser: &Browser, remedy: &Value, reaction: Reaction) {
             document.querySelector('nav').prepend(Object.assign(button, {{ id: 'remedy' }})); \
             return button.tagName; }})"
     );
-    let tag = browser.script(&show_button).expect(action);
+    browser.script(&script).unwrap_or_else(|error| panic!("{remedy}: {error}"))
+}
+
+async fn check_remedy(browser: &Browser, remedy: &Value, reaction: Reaction) {
+    let action = remedy["action"].as_str().expect("an action");
+    let tag = show_button(browser, remedy);
 
     let (selector, wanted) = match reaction {
         Link => return assert_eq!(tag, "A", "{remedy}"),

@@ -13,7 +13,7 @@ const VM: &str = "ledger";
 const QUESTION: &str = "is the disk of s1 mounted?";
 
 /// Restarts `s1` with an empty folder in this place. Returns the status that reports it.
-async fn start_without(fabric: &mut Fabric, folder: &Path) -> String {
+pub(crate) async fn start_without(fabric: &mut Fabric, folder: &Path) -> String {
     fabric.storage[0].stop().await;
     std::fs::rename(folder, fabric.dir().join("disk")).expect("moved");
     std::fs::create_dir(folder).expect("a mount point");
@@ -23,7 +23,7 @@ async fn start_without(fabric: &mut Fabric, folder: &Path) -> String {
 }
 
 /// Brings the disk back under the running node.
-async fn mount(fabric: &Fabric, folder: &Path) {
+pub(crate) async fn mount(fabric: &Fabric, folder: &Path) {
     let hidden = tempfile::tempdir_in(fabric.dir()).expect("a folder").keep();
     fabric.storage[0].pause();
     std::fs::rename(folder, hidden.join("mount-point")).expect("moved");

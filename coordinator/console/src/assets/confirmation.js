@@ -1,30 +1,39 @@
 // The question before a remedy: what it does, what is lost, and whether it can be undone.
 
 import { ask } from "./api.js";
+import { lossWarnings } from "./copy-loss.js";
 import { confirm } from "./dialog.js";
 import { h } from "./dom.js";
 import { moment } from "./format.js";
-import { badge, prose } from "./parts.js";
+import { badge, failure, prose } from "./parts.js";
 import { t } from "./texts.js";
 import "./texts/copy-loss.js";
 
 /** With so few VMs, the dialog shows the time of each recovery point at once. */
 const MAX_UNFOLDED = 2;
 
-export async function confirmAction(title, /** @type {Api.ConfirmationRequest} */ request, submit, warnings) {
-  const [{ effects, losses, undo, name_to_type: name }, further] = await Promise.all([
-    ask("POST", "/confirmations/preview", request),
-    warnings(),
-  ]);
+/**
+ * Shows the preview of `request`, and confirms it with `submit`. If it is outdated by then, the question returns with the differences and the new preview.
+ * @param {string} title
+ * @param {Api.ConfirmationRequest} request
+ * @param {(shown: Api.ConfirmationPreview) => Promise<unknown>} submit
+ */
+export async function confirmAction(title, request, submit, outdated = null) {
+  const preview = await ask("POST", "/confirmations/preview", request);
+  const { effects, losses, copy_loss: copyLoss, undo, name_to_type: name } = preview;
   const content = h(
     "div",
     { class: "effects" },
+    outdated && failure(outdated),
     effects.map((sentence) => h("p", null, prose(sentence))),
     losses.map((loss) => lostPoints(loss, losses.length <= MAX_UNFOLDED)),
-    further,
+    lossWarnings(copyLoss),
     h("p", { class: "undo" }, h("strong", null, prose(undo))),
   );
-  return confirm({ title, content, name: name || null, yes: title, submit });
+
+  const send = () => submit(preview).catch((error) => (error.isOutdated ? error : Promise.reject(error)));
+  const answer = await confirm({ title, content, name: name || null, yes: title, submit: send });
+  return answer instanceof Error ? confirmAction(title, request, submit, answer) : answer;
 }
 
 function lostPoints(/** @type {Api.LostPoints} */ { vm_name: vm, target, count, taken_unix_ms: times }, open) {

@@ -1,8 +1,13 @@
 //! Says what the actions that alarms propose would do, before an operator confirms them.
+//!
+//! The call that carries an action out runs its preview again, which states the facts for both.
 
+mod approval;
 mod expiry;
+mod membership;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use expiry::Expiry;
 use outrider_api as api;
@@ -10,17 +15,21 @@ use outrider_api::{ConfirmationPreview, ConfirmationRequest, ConfirmedAction};
 use outrider_process::config::ByteSize;
 use outrider_proto::ids::{PointId, VmKey};
 use outrider_state::State;
-use outrider_state::points::Point;
 use outrider_state::retention::{RetentionChange, moment};
 use outrider_state::storage::StorageState;
+use serde_json::{Value, json};
 use tonic::Status;
 
 use super::inventory::vm_settings;
 use super::refusals::named;
 use super::{OperatorService, names, retention};
+use crate::access::wording;
+use crate::api::facts;
 
 /// What an operator types to confirm an action that concerns the whole fabric.
 const FABRIC_CONFIRMATION: &str = "delete";
+/// The subject of the facts of such an action.
+const FABRIC: &str = "Outrider";
 const MAX_NAMED_VMS: usize = 20;
 
 type PreviewResult = Result<ConfirmationPreview, Status>;
@@ -29,22 +38,47 @@ impl OperatorService {
     /// Changes nothing. Fails if the action's objects are unknown.
     pub fn preview_confirmation(&self, request: &ConfirmationRequest) -> PreviewResult {
         let state = &self.read(State::clone);
+        let ConfirmationRequest { group, vm, .. } = request;
+
         match request.action {
-            ConfirmedAction::AcceptRetention => self.preview_acceptance(state, request),
+            ConfirmedAction::AcceptRetention => self.preview_acceptance(state, group, vm),
             ConfirmedAction::ReleasePoints => self.preview_release(state, &request.point_ids),
             ConfirmedAction::InheritHistory => self.preview_heir(state, request),
-            ConfirmedAction::SettleCleanup => settlement(state, &request.vm),
-            ConfirmedAction::ConfirmGuardians => guardians(state, &request.vm),
+            ConfirmedAction::SettleCleanup => settlement(state, vm),
+            ConfirmedAction::ConfirmGuardians => guardians(state, vm),
             ConfirmedAction::ConfirmClock => self.preview_clock(state),
-            ConfirmedAction::ConfirmRecovery => Ok(self.preview_recovery(state)),
-            ConfirmedAction::ConfirmGarbageCollection => {
-                Ok(garbage_collection(&self.leader.gc_status()))
-            }
+            ConfirmedAction::ConfirmRecovery => self.preview_recovery(state),
+            ConfirmedAction::ConfirmGarbageCollection => garbage_collection(&self.gc_status()),
             ConfirmedAction::AcceptEmptyNode => empty_node(state, &request.node),
-            ConfirmedAction::ConfirmCopyStop => self.preview_copy_stop(request),
-            ConfirmedAction::LeaveGroup => departure(state, request),
-            ConfirmedAction::AcceptIncomplete => incomplete_backups(state, &request.vm),
+            ConfirmedAction::ConfirmCopyStop => {
+                let vms = if vm.is_empty() { &[] } else { std::slice::from_ref(vm) };
+                self.preview_copy_stop(&request.target, vms)
+            }
+            ConfirmedAction::LeaveGroup => self.preview_departure(state, request),
+            ConfirmedAction::AcceptIncomplete => self.preview_incomplete_backups(state, request),
+            ConfirmedAction::ApproveRequest => self.preview_approval(state, &request.request),
         }
+    }
+
+    /// Stops a call that confirms a preview, unless `preview` still shows the same.
+    pub(super) fn as_previewed<T>(
+        &self,
+        preview: impl FnOnce(&State) -> Result<T, Status>,
+    ) -> Result<(), Status> {
+        if facts::are_wanted() {
+            preview(&self.read(State::clone))?;
+        }
+        Ok(())
+    }
+
+    fn delete_delay(&self) -> Duration {
+        self.leader.settings().retention.delete_delay
+    }
+
+    fn approval_notice(&self) -> Option<String> {
+        let notice = "It is done only when two operators have asked for it.";
+
+        self.leader.settings().retention.needs_approval().then(|| notice.to_owned())
     }
 
     fn with_expiry(
@@ -54,12 +88,15 @@ impl OperatorService {
         effect: String,
         name_to_type: &str,
     ) -> ConfirmationPreview {
-        let delete_delay = self.leader.settings().retention.delete_delay;
-        Expiry::of(after, is_affected, self.now()).preview(effect, name_to_type, delete_delay)
+        Expiry::of(after, is_affected, self.now()).preview(
+            effect,
+            name_to_type,
+            self.delete_delay(),
+        )
     }
 
-    fn preview_acceptance(&self, state: &State, request: &ConfirmationRequest) -> PreviewResult {
-        let (group, vms) = retention::unaccepted_vms(state, &request.group, &request.vm)?;
+    pub(super) fn preview_acceptance(&self, state: &State, group: &str, vm: &str) -> PreviewResult {
+        let (group, vms) = retention::unaccepted_vms(state, group, vm)?;
         let affected_vms = BTreeSet::from_iter(vms.iter().cloned());
         let after = self.check(&RetentionChange::AcceptPolicy { group, vms })?;
 
@@ -69,10 +106,18 @@ impl OperatorService {
             "The retention policy of group {name:?} also applies to the earlier recovery points \
              of {count}."
         );
-        Ok(self.with_expiry(&after, |vm, _| affected_vms.contains(vm), effect, name))
+        let mut preview = self.with_expiry(&after, |vm, _| affected_vms.contains(vm), effect, name);
+        preview.effects.extend(self.approval_notice().filter(|_| !affected_vms.is_empty()));
+
+        let vm_names = affected_vms.iter().map(|vm| wording::names::of_id(state, &vm.to_string()));
+        let facts = json!({
+            "retention": retention::rule_of(state, group).to_string(),
+            "vms": Vec::from_iter(vm_names),
+        });
+        decided(&format!("acceptance for {group}"), name, &facts, preview)
     }
 
-    fn preview_release(&self, state: &State, point_ids: &[String]) -> PreviewResult {
+    pub(super) fn preview_release(&self, state: &State, point_ids: &[String]) -> PreviewResult {
         let ids = point_ids.iter().map(|id| names::point_id(state, id).map_err(named));
         let points = ids.collect::<Result<Vec<_>, _>>()?;
         let Some(first) = points.first().and_then(|id| state.points.get(id)) else {
@@ -95,13 +140,19 @@ impl OperatorService {
         if preview.losses.is_empty() {
             "You can hold it again, until it expires.".clone_into(&mut preview.undo);
         }
-        Ok(preview)
+
+        // A colleague may have held a point again, for another reason.
+        let holds = points.iter().filter_map(|id| state.retention.holds.get(id));
+        let facts = json!({
+            "released_points": BTreeSet::from_iter(points.iter().map(ToString::to_string)),
+            "holds": BTreeSet::from_iter(holds.map(|hold| format!("{}: {}", hold.by, hold.why))),
+        });
+        decided("release", &first.vm_name, &facts, preview)
     }
 
     fn preview_heir(&self, state: &State, request: &ConfirmationRequest) -> PreviewResult {
-        let inherit = api::InheritRequest { from: request.from.clone(), reduce_protection: false };
-        let api::InheritancePreview { inheritance: heir, former_policy } =
-            self.preview_inheritance(&request.vm, &inherit)?;
+        let api::InheritedHistory { inheritance: heir, effect, copy_loss } =
+            self.decide_inheritance(state, &request.vm, &request.from)?;
         let former = names::former_vm(state, &request.from).map_err(named)?;
         let former_name = state.vms.get(&former).map_or(&request.from, |vm| &vm.name);
 
@@ -115,13 +166,16 @@ impl OperatorService {
             effects.push(format!(
                 "The inherited points and off-site copies are kept until you accept the retention \
                  policy for them. That policy would delete {}.",
-                counted(former_policy, "recovery point", "recovery points")
+                counted(effect.former_policy.unwrap_or(0), "recovery point", "recovery points")
             ));
         }
-        Ok(described(effects, "This cannot be undone: the two histories become one."))
+        Ok(ConfirmationPreview {
+            copy_loss: copy_loss.unwrap_or_default(),
+            ..described(effects, "This cannot be undone: the two histories become one.")
+        })
     }
 
-    fn preview_clock(&self, state: &State) -> PreviewResult {
+    pub(super) fn preview_clock(&self, state: &State) -> PreviewResult {
         let now_ms = self.now();
         let points = Vec::from_iter(state.date_conflicts(now_ms).future.into_keys());
         let effect = format!(
@@ -130,36 +184,48 @@ impl OperatorService {
             moment(now_ms),
             counted(points.len(), "recovery point", "recovery points")
         );
+        let facts = json!({ "misdated_points": points.len() });
+
         let after = self.check(&RetentionChange::MarkMisdated { points })?;
-        Ok(self.with_expiry(&after, |_, _| true, effect, FABRIC_CONFIRMATION))
+        let preview = self.with_expiry(&after, |_, _| true, effect, FABRIC_CONFIRMATION);
+        decided("clock", FABRIC, &facts, preview)
     }
 
-    fn preview_recovery(&self, state: &State) -> ConfirmationPreview {
+    pub(super) fn preview_recovery(&self, state: &State) -> PreviewResult {
         let effect = format!(
             "You confirm that the catalogue is complete with {} and {}. Retention and garbage \
              collection resume.",
             counted(state.points.len(), "recovery point", "recovery points"),
             counted(state.groups.len(), "group", "groups")
         );
-        self.with_expiry(state, |_, _| true, effect, FABRIC_CONFIRMATION)
+        let preview = self.with_expiry(state, |_, _| true, effect, FABRIC_CONFIRMATION);
+
+        // Each backup changes the number of points.
+        let groups = BTreeSet::from_iter(state.groups.values().map(|group| &group.name));
+        let facts = json!({ "unconfirmed": state.is_unconfirmed(), "groups": groups });
+        decided("recovery", FABRIC, &facts, preview)
     }
 
-    fn preview_copy_stop(&self, request: &ConfirmationRequest) -> PreviewResult {
-        let vms = if request.vm.is_empty() { Vec::new() } else { vec![request.vm.clone()] };
-        let (stopped, _) = self.stops_to_confirm(&request.target, &vms)?;
+    pub(super) fn preview_copy_stop(&self, target: &str, vms: &[String]) -> PreviewResult {
+        let (stopped, _) = self.stops_to_confirm(target, vms)?;
         let Some(first) = stopped.first() else {
             return Err(Status::failed_precondition(format!(
-                "no stopped copies to target {:?} wait for a confirmation",
-                request.target
+                "no stopped copies to target {target:?} wait for a confirmation"
             )));
         };
+        facts::decide(|facts| {
+            let topic = facts.topic(&format!("stop of copies to {}", first.target_name));
+            for copy in &stopped {
+                topic.add(&format!("{}/{}", copy.target, copy.vm), &copy.vm_name, &());
+            }
+        })?;
 
         let mut names = Vec::from_iter(stopped.iter().map(|copy| copy.vm_name.clone()));
         if names.len() > MAX_NAMED_VMS {
             let others = names.split_off(MAX_NAMED_VMS);
             names.push(format!("and {} more", others.len()));
         }
-        let effects = vec![
+        let mut effects = vec![
             format!(
                 "New backups of these VMs get no copy on target {:?}: {}.",
                 first.target_name,
@@ -167,25 +233,31 @@ impl OperatorService {
             ),
             "The alarm about that ends. This deletes no existing copy.".to_owned(),
         ];
+        effects.extend(self.approval_notice());
         Ok(described(effects, "To copy them again, give their group a copy policy."))
     }
 }
 
-fn settlement(state: &State, vm: &str) -> PreviewResult {
-    let (_, name) = find_vm(state, vm)?;
+pub(super) fn settlement(state: &State, vm: &str) -> PreviewResult {
+    let (key, name) = find_vm(state, vm)?;
     let effects = vec![
         format!("Outrider stops reporting that the deleted VM {name:?} may have left files."),
         "Nothing is deleted: its recovery points stay, and so do any disks and checkpoint files on \
          its volume. Remove those files yourself."
             .to_owned(),
     ];
-    Ok(described(effects, "This cannot be undone: the alarm does not return."))
+    let preview = described(effects, "This cannot be undone: the alarm does not return.");
+
+    let tasks = state.cleanup_tasks.values().filter(|task| task.vm == key && !task.is_open());
+    let is_deleted = state.vms.get(&key).is_some_and(|vm| vm.gone_since_ms.is_some());
+    let facts = json!({ "is_deleted": is_deleted, "cleanup_tasks": tasks.count() });
+    decided(&format!("cleanup of {key}"), name, &facts, preview)
 }
 
-fn guardians(state: &State, vm: &str) -> PreviewResult {
+pub(super) fn guardians(state: &State, vm: &str) -> PreviewResult {
     vm_settings::confirmation(state, vm, true)?;
 
-    let (_, name) = find_vm(state, vm)?;
+    let (key, name) = find_vm(state, vm)?;
     let effects = vec![
         format!(
             "You confirm that the guardian certificates of VM {name:?} are stored outside its \
@@ -195,10 +267,14 @@ fn guardians(state: &State, vm: &str) -> PreviewResult {
          does not start."
             .to_owned(),
     ];
-    Ok(described(effects, "You can withdraw this with `outrider vm confirm-guardians --withdraw`."))
+    let undo = "You can withdraw this with `outrider vm confirm-guardians --withdraw`.";
+
+    let facts =
+        json!({ "guardians": state.guardians.vms.get(&key).map(|report| &report.guardians) });
+    decided(&format!("guardians of {key}"), name, &facts, described(effects, undo))
 }
 
-fn garbage_collection(status: &api::GarbageCollection) -> ConfirmationPreview {
+pub(super) fn garbage_collection(status: &api::GarbageCollection) -> PreviewResult {
     let bytes = status.nodes.iter().map(|node| node.reclaimable_bytes).sum();
     let mut effects = vec![format!(
         "The storage nodes erase about {} that no recovery point in the catalogue uses.",
@@ -209,13 +285,15 @@ fn garbage_collection(status: &api::GarbageCollection) -> ConfirmationPreview {
     }
     effects.push("If you miss a recovery point, do not confirm.".to_owned());
 
-    ConfirmationPreview {
+    let preview = ConfirmationPreview {
         name_to_type: FABRIC_CONFIRMATION.to_owned(),
         ..described(effects, "This cannot be undone: erased data is gone.")
-    }
+    };
+    let facts = json!({ "state": status.state, "reason": status.reason });
+    decided("garbage collection", FABRIC, &facts, preview)
 }
 
-fn empty_node(state: &State, node: &str) -> PreviewResult {
+pub(super) fn empty_node(state: &State, node: &str) -> PreviewResult {
     let storage = &state.storage;
     if !storage.nodes.contains_key(node) {
         return Err(Status::not_found(format!(
@@ -223,7 +301,8 @@ fn empty_node(state: &State, node: &str) -> PreviewResult {
         )));
     }
 
-    let consequence = match sole_replica_share(storage, node) {
+    let lost_percent = sole_replica_share(storage, node);
+    let consequence = match lost_percent {
         0 if storage.layout.min_durable > 1 => {
             "It fetches its share from the other replicas. Recovery points become damaged only if \
              those have lost the data, too."
@@ -243,10 +322,13 @@ fn empty_node(state: &State, node: &str) -> PreviewResult {
         consequence,
         "If the disk is only not mounted, mount it instead.".to_owned(),
     ];
-    Ok(ConfirmationPreview {
+    let preview = ConfirmationPreview {
         name_to_type: node.to_owned(),
         ..described(effects, "This cannot be undone.")
-    })
+    };
+
+    let facts = json!({ "awaits_disk": storage.awaits_disk(node), "lost_percent": lost_percent });
+    decided(&format!("empty disk of {node}"), node, &facts, preview)
 }
 
 /// The percentage of the placement groups of which no other node with a disk has a replica.
@@ -260,28 +342,18 @@ fn sole_replica_share(storage: &StorageState, node: &str) -> usize {
     (100 * layout.pgs.iter().filter(is_lost).count()).div_ceil(layout.pgs.len().max(1))
 }
 
-fn departure(state: &State, request: &ConfirmationRequest) -> PreviewResult {
-    let (_, name) = find_vm(state, &request.vm)?;
-    let group = names::group(state, &request.group).map_err(named)?;
-    let group_name = state.groups.get(&group).map_or("", |group| &group.name);
-    let effects = vec![format!(
-        "VM {name:?} is no longer a member of group {group_name:?}. Unless another group has it, \
-         it gets no more scheduled backups, and no alarm reports that."
-    )];
-    Ok(described(effects, "To protect the VM again, add it to a group."))
-}
+/// States the facts of an action, with the losses that its preview lists.
+fn decided(topic: &str, name: &str, action: &Value, preview: ConfirmationPreview) -> PreviewResult {
+    facts::decide(|facts| {
+        let topic = facts.topic(topic).add("", name, action);
 
-fn incomplete_backups(state: &State, vm: &str) -> PreviewResult {
-    let (key, name) = find_vm(state, vm)?;
-    let mut effects = vec![format!(
-        "VM {name:?} counts as protected even if its backups lack disks, or restore as disks only. \
-         What they lack cannot be restored."
-    )];
-    for disk in state.latest(&key).map(Point::missing_disks).unwrap_or_default() {
-        let lack = format!("Its newest recovery point lacks disk {} ({}).", disk.slot, disk.path);
-        effects.push(outrider_control::job_messages::with_disk_names(&lack));
-    }
-    Ok(described(effects, "You can change this again in the backup options of the VM."))
+        for api::LostPoints { vm_name, target, count, taken_unix_ms } in &preview.losses {
+            let place = if target.is_empty() { String::new() } else { format!(" ({target})") };
+            let loss = json!({ "lost_points": count, "lost_unix_ms": taken_unix_ms.first() });
+            topic.add(&format!("{target}/{vm_name}"), &format!("{vm_name}{place}"), &loss);
+        }
+    })?;
+    Ok(preview)
 }
 
 fn find_vm<'s>(state: &'s State, wanted: &'s str) -> Result<(VmKey, &'s str), Status> {

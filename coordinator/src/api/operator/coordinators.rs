@@ -70,6 +70,8 @@ impl OperatorService {
     }
 
     pub async fn confirm_recovery(&self) -> Result<api::RecoveryConfirmation, Status> {
+        self.as_previewed(|state| self.preview_recovery(state))?;
+
         let pending = self.read(State::is_unconfirmed);
         if pending {
             let change = RecoveryChange::Confirm { by: self.caller.name.clone() };

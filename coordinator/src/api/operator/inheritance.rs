@@ -5,12 +5,14 @@ use outrider_control::instances::answers;
 use outrider_control::schedule::LeaderFacts;
 use outrider_proto::ids::VmKey;
 use outrider_state::{Change, Command, Outcome, State};
+use serde_json::json;
 use tonic::Status;
 
 use super::refusals::named;
 use super::retention::effects;
 use super::targets::losses;
 use super::{OperatorService, names};
+use crate::api::facts::decide;
 use crate::api::refused;
 
 impl OperatorService {
@@ -19,6 +21,8 @@ impl OperatorService {
         vm: &str,
         request: api::InheritRequest,
     ) -> Result<api::InheritedHistory, Status> {
+        self.as_previewed(|state| self.decide_inheritance(state, vm, &request.from))?;
+
         let (change, heir) = self.inheritance_change(vm, &request.from)?;
         // A refused command is proposed, too, so that the audit log has it.
         let tried = self.try_inheritance(change.clone(), &heir);
@@ -48,14 +52,37 @@ impl OperatorService {
         vm: &str,
         request: &api::InheritRequest,
     ) -> Result<api::InheritancePreview, Status> {
-        let (change, heir) = self.inheritance_change(vm, &request.from)?;
         let api::InheritedHistory { inheritance, effect, .. } =
-            self.try_inheritance(change, &heir)?;
+            self.decide_inheritance(&self.read(State::clone), vm, &request.from)?;
 
         Ok(api::InheritancePreview {
             inheritance,
             former_policy: effect.former_policy.unwrap_or(0),
         })
+    }
+
+    /// Tries a request, and states its facts.
+    pub(super) fn decide_inheritance(
+        &self,
+        state: &State,
+        vm: &str,
+        from: &str,
+    ) -> Result<api::InheritedHistory, Status> {
+        let (change, heir) = self.inheritance_change(vm, from)?;
+        let former = names::former_vm(state, from).map_err(named)?;
+        let tried = self.try_inheritance(change.clone(), &heir)?;
+
+        decide(|facts| {
+            let api::Inheritance { name, group, kept_points, kept_copies, .. } = &tried.inheritance;
+            let inheritance =
+                json!({ "group": group, "kept_points": kept_points, "kept_copies": kept_copies });
+            facts.topic(&format!("{heir} continues {former}")).add("", name, &inheritance);
+
+            if let (Some(change), Some(loss)) = (&change, &tried.copy_loss) {
+                losses::state_facts(facts, state, change, loss);
+            }
+        })?;
+        Ok(tried)
     }
 
     /// The command for a request, unless the history has passed on already, and the key under which

@@ -2,14 +2,14 @@
 
 import { ask } from "../api.js";
 import { capacityChart } from "../charts.js";
-import { confirm, dialog } from "../dialog.js";
-import { fill, h } from "../dom.js";
+import { h } from "../dom.js";
 import { choice } from "../form.js";
 import { bytes } from "../format.js";
 import { addStorageNodes, openTokens, tokenList } from "../join.js";
-import { action, badge, card, empty, failure, may, pageTitle, problem, vmName, when } from "../parts.js";
+import { action, badge, card, empty, may, me, pageTitle, problem, vmName, when } from "../parts.js";
+import { planDialog } from "../plan-dialog.js";
 import { askingAboutRisk } from "../risk.js";
-import { definePage, frame } from "../routes.js";
+import { address, definePage, frame } from "../routes.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
 import { t, word } from "../texts.js";
@@ -21,8 +21,6 @@ import { roomLevel, roomLine } from "./overview.js";
 
 const MAX_REPLICAS = 5;
 const STANDING_LEVELS = { new: "warn", away: "bad", draining: "busy" };
-
-export const nodePath = (name) => encodeURIComponent(name);
 
 export function nodeState(/** @type {StorageNode} */ node) {
   return badge(node.online && !["full", "read-only", "hung", "slow", "unreachable"].includes(node.state) ? "plain" : "bad", word("storage.state", node.state));
@@ -44,24 +42,45 @@ export async function loadNodes() {
   return { ...overview, nodes, placement };
 }
 
+/** The targets that lose their storage node, each with a link to its settings. */
+export function strandedTargets(/** @type {Api.StrandedTarget[]} */ targets = []) {
+  const link = (target) => !me.scoped && h("a", { class: "button", href: address("target", { target }) }, target);
+  return targets.map(({ target, node }) => problem({ level: "warn", what: t("storage.stranded", { target, node }), actions: link(target) }));
+}
+
+/** What a change of the layout moves, and what it endangers. */
+export function describePlan(/** @type {Api.StorageLayout} */ plan) {
+  return [
+    h("p", null, t("storage.wouldMove", { bytes: bytes(plan.left_bytes) })),
+    plan.warnings.map((what) => problem({ level: "warn", what })),
+    strandedTargets(plan.stranded_targets),
+    plan.needs_approval && h("p", null, badge("warn", t("storage.needsApproval"))),
+  ];
+}
+
 /** Shows what a rebalance would move, and starts it. */
-async function rebalance(/** @type {Api.StorageLayout} */ { copies, nodes }) {
+async function rebalance() {
+  const { copies, nodes } = await ask("GET", "/storage/layout");
   const usable = nodes.filter((node) => ["keeps copies", "new"].includes(node.standing)).length;
   const counts = Array.from({ length: Math.max(copies, Math.min(usable, MAX_REPLICAS)) }, (_, n) => [String(n + 1), n + 1]);
   const replicas = choice("replicas", t("storage.replicas"), String(copies), counts, { hint: t("storage.replicasHint") });
-  // The same number would also reset a lower `min_durable`.
-  const wanted = () => (Number(replicas.read()) === copies ? {} : { copies: Number(replicas.read()) });
-  const outcome = h("div", { role: "status" });
-  const plan = () =>
-    ask("POST", "/storage/layout/plan", wanted()).then(
-      (planned) => fill(outcome, t("storage.wouldMove", { bytes: bytes(planned.left_bytes) }), Number(replicas.read()) < copies && h("p", null, badge("bad", t("storage.fewer")))),
-      (error) => fill(outcome, failure(error)),
-    );
-  replicas.element.onchange = plan;
-  plan();
-  const options = { title: t("storage.rebalance"), text: t("storage.rebalanceText"), content: [replicas.element, outcome], yes: t("storage.start") };
-  const submit = () => askingAboutRisk((isAccepted) => ask("POST", "/storage/layout/apply", isAccepted ? { copies: Number(replicas.read()) } : wanted()));
-  if (await dialog({ ...options, submit })) frame.reload();
+  const durable = choice("min_durable", t("storage.minDurable"), "0", [["0", t("storage.usualDurable")], ...counts]);
+
+  // Naming the same number of replicas would also reset a lower `min_durable`.
+  const read = () => ({ copies: Number(replicas.read()) === copies ? 0 : Number(replicas.read()), min_durable: Number(durable.read()) });
+  const describe = (/** @type {Api.StorageLayout} */ plan) => [
+    h("p", null, t("storage.copies", { n: plan.copies, m: plan.min_durable })),
+    plan.copies < copies && h("p", null, badge("bad", t("storage.fewer"))),
+    describePlan(plan),
+  ];
+  const send = (request, /** @type {Api.StorageLayout} */ plan) => {
+    const named = { copies: plan.copies, min_durable: plan.min_durable };
+    return askingAboutRisk((isAccepted) => ask("POST", "/storage/layout/apply", isAccepted ? named : request, plan));
+  };
+
+  const options = { title: t("storage.rebalance"), text: t("storage.rebalanceText"), content: [replicas.element, durable.element], yes: t("storage.start") };
+  const preview = (request) => ask("POST", "/storage/layout/plan", request);
+  if (await planDialog({ ...options, read, preview, describe, send })) frame.reload();
 }
 
 function layoutCard(/** @type {StorageNodes} */ { layout, placement }) {
@@ -72,26 +91,26 @@ function layoutCard(/** @type {StorageNodes} */ { layout, placement }) {
     h("p", null, t("storage.copies", { n: layout.replicas, m: layout.min_durable })),
     unused.length > 0 && h("p", null, badge("warn", t("storage.unused", { names: unused.join(", ") }))),
     placement?.moving_groups > 0 && h("p", null, badge("busy", t("storage.moving", { bytes: bytes(placement.left_bytes) }))),
-    placement?.waits.map((what) => problem({ level: "warn", what })),
-    placement && may("admin") && h("p", null, action(t("storage.rebalance"), () => rebalance(placement), { kind: unused.length ? "primary" : "" })),
+    [placement?.waits ?? [], placement?.warnings ?? []].flat().map((what) => problem({ level: "warn", what })),
+    strandedTargets(placement?.stranded_targets),
+    placement && may("admin") && h("p", null, action(t("storage.rebalance"), rebalance, { kind: unused.length ? "primary" : "" })),
   );
 }
 
 function gcCard(/** @type {Api.GarbageCollection} */ gc) {
   const run = action(t("storage.gcRun"), () => ask("POST", "/storage/gc/run").then(frame.reload), { done: t("storage.gcStarted") });
-  const agree = () => confirm({ title: t("storage.gc"), text: gc.reason, yes: t("storage.gcConfirm"), submit: () => ask("POST", "/storage/gc/confirm") }).then(frame.reload);
   return card(
     t("storage.gc"),
     h("p", null, word("storage.gc", gc.state), gc.last_unix_ms > 0 && [" · ", t("storage.gcFreed", { bytes: bytes(gc.freed_bytes) }), " ", when(gc.last_unix_ms)]),
     gc.reason && problem({ what: gc.reason, next: gc.next, remedies: gc.remedies }),
-    may("admin") && h("p", null, gc.state === "needs confirmation" ? action(t("storage.gcConfirm"), agree) : run),
+    may("admin") && gc.state !== "needs confirmation" && h("p", null, run),
   );
 }
 
 function nodeTable(/** @type {StorageNode[]} */ nodes) {
   /** @type {Column<StorageNode>[]} */
   const columns = [
-    { title: t("storage.node"), main: true, sort: (node) => node.name, cell: (node) => h("a", { class: "name", href: `#/storage/${nodePath(node.name)}` }, node.name) },
+    { title: t("storage.node"), main: true, sort: (node) => node.name, cell: (node) => h("a", { class: "name", href: address("storageNode", { node: node.name }) }, node.name) },
     { title: t("state"), sort: (node) => node.state, cell: nodeState },
     { title: t("storage.layout"), cell: standing },
     { title: t("storage.zone"), sort: (node) => node.zone, cell: (node) => node.zone },

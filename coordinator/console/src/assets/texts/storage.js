@@ -57,7 +57,6 @@ addTexts({
   "storage.gcFreed": ["freed {bytes}", "{bytes} freigegeben", "已释放 {bytes}"],
   "storage.gcRun": ["Collect now", "Jetzt bereinigen", "立即回收"],
   "storage.gcStarted": ["Garbage collection is requested.", "Die Speicherbereinigung ist angefordert.", "已请求垃圾回收。"],
-  "storage.gcConfirm": ["Remove this data", "Diese Daten entfernen", "删除这些数据"],
   "storage.largest": ["What takes the space", "Was den Platz belegt", "空间占用"],
   "storage.added": ["Stored by its backups", "Durch ihre Sicherungen belegt", "其备份占用"],
   "storage.points": ["Recovery points", "Wiederherstellungspunkte", "恢复点"],
@@ -87,4 +86,33 @@ addTexts({
   "storage.replaceText": ["A new node takes this one's place, whether this one still runs or not.", "Ein neuer Knoten übernimmt den Platz von diesem, ob dieser noch läuft oder nicht.", "无论此节点是否仍在运行，都由新节点接替其位置。"],
   "storage.replaceFirst": ["Add the new node first. It can then take this one's place.", "Fügen Sie zuerst den neuen Knoten hinzu. Er kann dann den Platz von diesem übernehmen.", "请先添加新节点，之后它即可接替此节点。"],
   "storage.successor": ["New node", "Neuer Knoten", "新节点"],
+  "storage.state.ready": ["ready", "bereit", "就绪"],
+  "storage.stranded": [
+    "The off-site copies to {target} stop without {node}. Give that target another storage node.",
+    "Die externen Kopien nach {target} enden ohne {node}. Geben Sie diesem Ziel einen anderen Speicherknoten.",
+    "没有 {node}，到 {target} 的异地复制将停止。请为该目标指定另一个存储节点。",
+  ],
+  "storage.needsApproval": [
+    "A second administrator has to request the same change.",
+    "Ein zweiter Administrator muss dieselbe Änderung anfordern.",
+    "需要第二位管理员请求相同的更改。",
+  ],
+  "storage.minDurable": [
+    "Replicas that a backup needs",
+    "Replikate, die eine Sicherung braucht",
+    "备份所需副本数",
+  ],
+  "storage.usualDurable": ["automatic", "automatisch", "自动"],
+  "storage.setZone": ["Set zone", "Zone festlegen", "设置区域"],
+  "storage.setCapacity": ["Set capacity", "Kapazität festlegen", "设置容量"],
+  "storage.loseData": [
+    "Give up the data that only this node has",
+    "Daten aufgeben, die nur dieser Knoten hat",
+    "放弃仅此节点拥有的数据",
+  ],
+  "storage.loseDataText": [
+    "Recovery points that need it are lost. Back up all VMs afterwards.",
+    "Wiederherstellungspunkte, die sie brauchen, gehen verloren. Sichern Sie danach alle VMs.",
+    "需要这些数据的恢复点将丢失。之后请备份所有虚拟机。",
+  ],
 });

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use outrider_api::{ConfirmationPreview, LostPoints};
 use outrider_control::schedule::timing::span;
-use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::ids::{PointId, TargetId, VmKey};
 use outrider_state::State;
+use outrider_state::offsite::Target;
 use outrider_state::retention::policy::{KeepReason, RetentionVerdict};
 
 use super::counted;
@@ -21,6 +22,8 @@ pub(super) struct Expiry {
     times: BTreeMap<(String, String), Vec<u64>>,
     points: usize,
     copies: usize,
+    /// An operator deletes them, and not retention.
+    is_deletion: bool,
     /// Points that are kept only until a backup of their VM succeeds again.
     deferred_points: usize,
 }
@@ -56,18 +59,57 @@ impl Expiry {
         }
 
         for target in state.offsite.targets.values() {
-            for repository in target.repositories.values() {
-                for id in state.expired_copies(target, repository, |_| true) {
-                    if let Some(copy) = repository.copies.get(&id)
-                        && is_affected(&copy.vm, &id)
-                    {
-                        expiry.copies += 1;
-                        expiry.add(&target.settings.name, &copy.vm_name, copy.taken_ms);
-                    }
+            expiry.add_copies(state, target, &is_affected);
+        }
+        expiry
+    }
+
+    /// What expires on one target.
+    pub(super) fn of_copies(state: &State, target: TargetId) -> Self {
+        let mut expiry = Self::default();
+
+        if let Some(target) = state.offsite.targets.get(&target) {
+            expiry.add_copies(state, target, |_, _| true);
+        }
+        expiry
+    }
+
+    pub(super) fn by_deletion<'p>(state: &State, ids: impl Iterator<Item = &'p PointId>) -> Self {
+        let mut expiry = Self { is_deletion: true, ..Self::default() };
+
+        for point in ids.filter_map(|id| state.points.get(id)) {
+            expiry.points += 1;
+            expiry.add("", &point.vm_name, point.taken_ms);
+        }
+        expiry
+    }
+
+    pub(super) fn by_copy_deletion(target: &Target, ids: &[PointId]) -> Self {
+        let mut expiry = Self { is_deletion: true, ..Self::default() };
+
+        for (_, _, copy) in ids.iter().flat_map(|id| target.copies_of(*id)) {
+            expiry.copies += 1;
+            expiry.add(&target.settings.name, &copy.vm_name, copy.taken_ms);
+        }
+        expiry
+    }
+
+    fn add_copies(
+        &mut self,
+        state: &State,
+        target: &Target,
+        is_affected: impl Fn(&VmKey, &PointId) -> bool,
+    ) {
+        for repository in target.repositories.values() {
+            for id in state.expired_copies(target, repository, |_| true) {
+                if let Some(copy) = repository.copies.get(&id)
+                    && is_affected(&copy.vm, &id)
+                {
+                    self.copies += 1;
+                    self.add(&target.settings.name, &copy.vm_name, copy.taken_ms);
                 }
             }
         }
-        expiry
     }
 
     fn add(&mut self, target: &str, vm_name: &str, taken_ms: u64) {
@@ -90,8 +132,9 @@ impl Expiry {
         }
 
         let points = |count| counted(count, "recovery point", "recovery points");
+        let cause = if self.is_deletion { "This" } else { "Retention" };
         if self.points > 0 {
-            effects.push(format!("Retention deletes {} now.", points(self.points)));
+            effects.push(format!("{cause} deletes {} now.", points(self.points)));
         }
         if self.deferred_points > 0 {
             let deferred = points(self.deferred_points);
@@ -105,7 +148,7 @@ impl Expiry {
         }
         if self.copies > 0 {
             let copies = counted(self.copies, "off-site copy", "off-site copies");
-            effects.push(format!("Retention deletes {copies}, once no lock prevents that."));
+            effects.push(format!("{cause} deletes {copies}, once no lock prevents that."));
             undo.push("Off-site copies cannot be undeleted.".to_owned());
         }
 
@@ -120,6 +163,7 @@ impl Expiry {
             losses: losses.take(MAX_LISTED_LOSSES).collect(),
             undo: undo.join(" "),
             name_to_type: name_to_type.to_owned(),
+            ..ConfirmationPreview::default()
         }
     }
 }

@@ -32,6 +32,8 @@ impl OperatorService {
     /// Marks the points that are dated in the future as misdated.
     pub async fn confirm_clock(&self) -> Result<api::ClockConfirmation, Status> {
         self.check_clock().await?;
+        self.as_previewed(|state| self.preview_clock(state))?;
+
         let now_unix_ms = self.now();
         let future = self.read_copy(|state| state.date_conflicts(now_unix_ms).future);
         let points = Vec::from_iter(future.into_keys());

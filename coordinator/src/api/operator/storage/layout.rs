@@ -13,20 +13,35 @@ use outrider_state::storage::disks::DiskEvent;
 use outrider_state::{Change, Refusal};
 use tonic::Status;
 
+use super::layout_facts::{state_change, state_node, stranded_targets};
 use super::layout_view::LayoutView;
-use crate::api::operator::OperatorService;
+use crate::api::facts;
+use crate::api::operator::{OperatorService, confirmations};
 
 /// How long an answer waits for the new plan, which the leader makes right after the request.
 const PLANNING_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl OperatorService {
+    /// The layout, for a form that edits the zone or the capacity of a node.
+    pub fn show_layout(&self) -> Result<api::StorageLayout, Status> {
+        let layout = self.storage_layout();
+
+        facts::decide(|facts| {
+            for node in &layout.nodes {
+                state_node(facts, &node.name, &node.zone, node.capacity_bytes);
+            }
+        })?;
+        Ok(layout)
+    }
+
     pub fn storage_layout(&self) -> api::StorageLayout {
         let statuses = self.leader.storage_statuses();
         let storage = self.read(|state| state.storage.clone());
         let mut reply = LayoutView { storage: &storage, statuses: &statuses, begun: true }.all();
         let danger = spread::alarm(&storage, &self.leader.settings().storage);
         reply.warnings.extend(danger.map(|danger| danger.to_string()));
+        reply.stranded_targets = self.read(|state| stranded_targets(state, &storage));
         let mut releases =
             self.leader.ask(|controllers, _| controllers.sessions.storage_releases());
         for node in &mut reply.nodes {
@@ -46,7 +61,10 @@ impl OperatorService {
         &self,
         request: api::ApplyLayoutRequest,
     ) -> Result<api::StorageLayout, Status> {
-        self.change_layout(self.rebalancing(&request), request.copies > 0).await
+        let change = self.rebalancing(&request);
+
+        self.preview_layout(&change).await?;
+        self.propose_layout(change, request.copies > 0).await
     }
 
     pub async fn drain_node(
@@ -67,7 +85,12 @@ impl OperatorService {
         node: &str,
         request: api::ReplaceNodeRequest,
     ) -> Result<api::StorageLayout, Status> {
-        self.change_node(LayoutChange::Replace { node: node.to_owned(), by: request.new }).await
+        let change = LayoutChange::Replace { node: node.to_owned(), by: request.new };
+        if request.dry_run {
+            return self.preview_layout(&change).await;
+        }
+
+        self.change_node(change).await
     }
 
     pub async fn set_node_capacity(
@@ -80,6 +103,7 @@ impl OperatorService {
             return Err(Status::invalid_argument("a capacity must be more than zero"));
         }
 
+        self.decide_on_node(node)?;
         self.change_node(LayoutChange::SetCapacity { node: node.to_owned(), bytes }).await
     }
 
@@ -92,6 +116,7 @@ impl OperatorService {
             return Err(Status::invalid_argument("a zone must have a name"));
         }
 
+        self.decide_on_node(node)?;
         self.change_node(LayoutChange::SetZone { node: node.to_owned(), zone: request.zone }).await
     }
 
@@ -100,19 +125,51 @@ impl OperatorService {
         node: &str,
         request: api::RemoveNodeRequest,
     ) -> Result<api::StorageLayout, Status> {
-        let api::RemoveNodeRequest { force, lose_data } = request;
+        let api::RemoveNodeRequest { force, lose_data, reduce_protection, dry_run } = request;
         if lose_data && !force {
             return Err(Status::invalid_argument("`lose_data` needs `force`"));
         }
 
-        self.change_node(LayoutChange::Remove { node: node.to_owned(), force, lose_data }).await
+        let change = LayoutChange::Remove { node: node.to_owned(), force, lose_data };
+        let planned = self.preview_layout(&change).await?;
+        if dry_run {
+            return Ok(planned);
+        }
+
+        // The copies of a lost machine have stopped already, and its repair must not wait.
+        let is_lost = force && !self.leader.storage_statuses().contains_key(node);
+        let targets = planned.stranded_targets.iter().filter(|target| target.node == node);
+        let losses = Vec::from_iter(targets.map(api::StrandedTarget::warning));
+        api::check_losses(&losses, reduce_protection || is_lost)?;
+
+        self.propose_layout(change, false).await
+    }
+
+    /// Makes the change that another operator has asked for, with the options that it needed.
+    pub(in crate::api::operator) async fn repeat_layout_change(
+        &self,
+        change: LayoutChange,
+    ) -> Result<api::StorageLayout, Status> {
+        let names_replicas = matches!(change, LayoutChange::Apply { copies: Some(_) });
+
+        self.preview_layout(&change).await?;
+        self.propose_layout(change, names_replicas).await
     }
 
     pub async fn accept_empty_node(&self, node: &str) -> Result<api::StorageLayout, Status> {
+        self.as_previewed(|state| confirmations::empty_node(state, node))?;
+
         let event = DiskEvent::AcceptedEmpty;
         self.propose(Change::StorageDisk { node: node.to_owned(), event }).await?;
 
         Ok(self.storage_layout())
+    }
+
+    fn decide_on_node(&self, name: &str) -> Result<(), Status> {
+        // The change itself refuses an unknown node.
+        let Some(node) = self.read(|state| state.storage.facts(name)) else { return Ok(()) };
+
+        facts::decide(|facts| state_node(facts, name, &node.zone, node.capacity_bytes))
     }
 
     fn rebalancing(&self, request: &api::ApplyLayoutRequest) -> LayoutChange {
@@ -127,16 +184,16 @@ impl OperatorService {
     }
 
     async fn change_node(&self, change: LayoutChange) -> Result<api::StorageLayout, Status> {
-        self.change_layout(change, false).await
+        self.preview_layout(&change).await?;
+        self.propose_layout(change, false).await
     }
 
-    /// `names_replicas`: the operator has chosen the number of replicas.
-    async fn change_layout(
+    /// Makes a change that was previewed. `names_replicas`: the operator has chosen their number.
+    async fn propose_layout(
         &self,
         change: LayoutChange,
         names_replicas: bool,
     ) -> Result<api::StorageLayout, Status> {
-        self.preview_layout(&change).await?;
         let first_layout = &self.leader.settings().storage;
         self.read(|state| spread::check(&state.storage, &change, first_layout, names_replicas))?;
 
@@ -189,8 +246,13 @@ impl OperatorService {
             warnings.extend(spread::danger(&storage).map(|danger| danger.to_string()));
         }
 
+        let stranded_targets = self.read(|state| stranded_targets(state, &storage));
+        let needs_approval = approval(&before, change).is_some()
+            && self.leader.settings().retention.needs_approval();
+        facts::decide(|facts| state_change(facts, change, &storage, &stranded_targets))?;
+
         storage.layout = planned;
         let shown = LayoutView { storage: &storage, statuses: &statuses, begun: false }.all();
-        Ok(api::StorageLayout { warnings, ..shown })
+        Ok(api::StorageLayout { warnings, stranded_targets, needs_approval, ..shown })
     }
 }

@@ -7,7 +7,7 @@ use tonic::Status;
 
 use crate::api::operator::points::view::recovery_point;
 use crate::api::operator::refusals::named;
-use crate::api::operator::{OperatorService, names};
+use crate::api::operator::{OperatorService, confirmations, names};
 use crate::points::replica_count;
 
 const MAX_VERIFICATION_ID_BYTES: usize = 64;
@@ -26,6 +26,8 @@ impl OperatorService {
     }
 
     pub async fn confirm_gc(&self) -> Result<api::GarbageCollection, Status> {
+        self.as_previewed(|_| confirmations::garbage_collection(&self.gc_status()))?;
+
         // A confirmation in advance would cover a run that no operator has reviewed.
         if self.gc_status().state != "needs confirmation" {
             return Err(Status::failed_precondition(
