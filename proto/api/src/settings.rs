@@ -27,7 +27,7 @@ calls! {
     export: GET "/settings" () -> FabricSettings, Admin, coded_objections;
     /// apply settings; creates and changes what differs from such a document, of up to 4 MiB
     apply: POST "/settings" (ApplySettingsRequest) -> AppliedSettings, Admin, waits(MAX_APPLY_TIME),
-        coded_objections,
+        coded_objections, previews, edits,
         example(concat!(
             r#"{"settings": {"groups": [{"name": "nightly", "settings": {"keep": {"daily": "#,
             r#"30}}}]}, "dry_run": true}"#,
@@ -177,11 +177,18 @@ pub struct AppliedObject {
     pub kind: String,
     pub name: String,
     pub action: SettingsAction,
+    /// How much of `action` is done, or in a dry run would be.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub outcome: SettingsOutcome,
     /// Each as `key: old -> new`.
     pub changes: Vec<String>,
     /// Members that are left out, points that expire, and copies that stop.
     pub warnings: Vec<String>,
-    /// Why it is refused, and what to do.
+    /// What needs a second operator, and whether this call asks for that or approves it.
+    #[serde(default)]
+    pub approval: Option<String>,
+    /// Why it is not done completely, and what to do.
     pub error: Option<String>,
     /// The key of the request that settles `error`, such as `long_lock`.
     #[serde(default)]
@@ -194,4 +201,18 @@ pub enum SettingsAction {
     Create,
     Change,
     Keep,
+}
+
+/// Of a `refused` object, nothing is saved. With `awaits_approval`, only a request for a second
+/// operator is; with `partly_awaits_approval`, also the changes that need none. `interrupted`: a
+/// failure came after a part was saved.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SettingsOutcome {
+    #[default]
+    Complete,
+    Refused,
+    AwaitsApproval,
+    PartlyAwaitsApproval,
+    Interrupted,
 }

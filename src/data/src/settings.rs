@@ -5,7 +5,8 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use outrider_api::{
-    AppliedSettings, ApplySettingsRequest, FabricSettings, SettingsAction, settings_calls,
+    AppliedObject, AppliedSettings, ApplySettingsRequest, FabricSettings, SettingsAction,
+    SettingsOutcome, settings_calls,
 };
 use outrider_offsite::Repository;
 use outrider_process::io::fs::FsError;
@@ -170,18 +171,11 @@ fn read_file(path: &Path) -> Result<FabricSettings, CommandError> {
 
 fn show(applied: &AppliedSettings) {
     for object in &applied.objects {
-        let result = match (object.action, applied.dry_run) {
-            _ if object.error.is_some() => "refused",
-            (SettingsAction::Keep, _) => "unchanged",
-            (SettingsAction::Create, true) => "would be created",
-            (SettingsAction::Change, true) => "would be changed",
-            (SettingsAction::Create, false) => "created",
-            (SettingsAction::Change, false) => "changed",
-        };
-        println!("{} {:?}: {result}", object.kind, object.name);
+        println!("{} {:?}: {}", object.kind, object.name, result(object, applied.dry_run));
         for (label, lines) in [
             ("", &object.changes[..]),
             ("warning: ", &object.warnings),
+            ("approval: ", object.approval.as_slice()),
             ("error: ", object.error.as_slice()),
         ] {
             lines.iter().for_each(|line| println!("  {label}{line}"));
@@ -191,5 +185,22 @@ fn show(applied: &AppliedSettings) {
     applied.not_durable.iter().for_each(output::note);
     if applied.dry_run && applied.reduces_protection {
         eprintln!("applying these settings needs --reduce-protection");
+    }
+}
+
+fn result(object: &AppliedObject, is_dry_run: bool) -> String {
+    let would_be = if is_dry_run { "would be " } else { "" };
+    let action = match object.action {
+        SettingsAction::Keep => "unchanged".to_owned(),
+        SettingsAction::Create => format!("{would_be}created"),
+        SettingsAction::Change => format!("{would_be}changed"),
+    };
+
+    match object.outcome {
+        SettingsOutcome::Complete if object.error.is_none() => action,
+        SettingsOutcome::Complete | SettingsOutcome::Refused => "refused".to_owned(),
+        SettingsOutcome::AwaitsApproval => "needs approval".to_owned(),
+        SettingsOutcome::PartlyAwaitsApproval => format!("{action}, but a part needs approval"),
+        SettingsOutcome::Interrupted => format!("{action} only in part"),
     }
 }

@@ -1,47 +1,51 @@
-//! Applies a document of settings, one object after the other, by the operations that change single ones.
-//! So their checks, approvals and audit entries apply. Nothing is removed.
+//! Applies a document of settings. All its objects are first planned on a copy of the state, which
+//! is the dry run. The operations that change single objects then carry that plan out, so their
+//! approvals and audit entries apply. Nothing is removed.
 
 pub(super) mod difference;
 mod groups;
 mod inventory;
+mod offsite;
+mod steps;
+
+use std::collections::BTreeSet;
 
 use outrider_api as api;
 use outrider_api::{
-    AppliedObject, AppliedSettings, ApplySettingsRequest, CopyPolicyDefinition, FabricSettings,
-    ReceiverDefinition, SetReceiverRequest, SettingsAction, TargetDefinition, check_losses,
-    describe_losses, protection_warning,
+    AppliedObject, AppliedSettings, ApplySettingsRequest, FabricSettings, SettingsAction,
+    SettingsOutcome, check_losses, describe_losses, protection_warning,
 };
 use outrider_control::protection;
-use outrider_proto::ids::VmKey;
-use outrider_proto::shell::quote;
-use outrider_settings::target::CopyPolicyChanges;
-use outrider_state::State;
+use outrider_settings::ranges::check_lock;
+use outrider_state::{Change, Command, Outcome, State};
 use serde::Serialize;
+use serde_json::json;
 use tonic::Status;
 
+use self::steps::{PlannedObject, Step};
 use super::OperatorService;
+use super::access::approvals::ApprovalRole;
 use super::retention::effects;
+use super::targets::losses;
+use crate::api::{facts, refused};
 use crate::settings::export;
 use crate::spellings;
 
-/// One application of a document.
-struct Application<'s> {
+/// Works out what a document does, and changes nothing.
+struct Planner<'s> {
     service: &'s OperatorService,
-    dry_run: bool,
-    /// A dry run that only looks for losses, and so tests no target.
-    is_survey: bool,
     long_lock: bool,
-    /// Whether a group has changed in a way that concerns retention.
+    /// Whether a group changes in a way that concerns retention.
     needs_state_backup: bool,
-    /// What the document takes away, as sentences.
-    losses: Vec<String>,
-    /// The copies that stop, unless a policy of the document continues them.
-    stopped_copies: Vec<api::StoppedCopy>,
+    /// What the document takes away, as sentences, by the index of the object.
+    losses: Vec<(usize, String)>,
+    /// The copies that an object stops, unless a later one continues them.
+    stopped_copies: Vec<(usize, api::StoppedCopy)>,
     /// The settings before it.
     current: FabricSettings,
-    /// In a dry run, the state with the groups that were previewed so far.
+    /// The state with the objects that were planned so far.
     planned: State,
-    done: Vec<AppliedObject>,
+    objects: Vec<PlannedObject>,
 }
 
 impl OperatorService {
@@ -61,38 +65,60 @@ impl OperatorService {
         let current = export(&initial);
         adopt_target_names(&mut settings, &current);
 
-        let application = |is_survey| Application {
+        let planner = Planner {
             service: self,
-            dry_run: dry_run || is_survey,
-            is_survey,
             long_lock,
             needs_state_backup: false,
             losses: Vec::new(),
             stopped_copies: Vec::new(),
-            current: current.clone(),
+            current,
             planned: initial.clone(),
-            done: Vec::new(),
+            objects: Vec::new(),
         };
-        if !dry_run && !reduce_protection {
-            let survey = Box::pin(application(true).run(settings.clone(), &initial)).await;
-            check_losses(&survey.losses, false)?;
-        }
+        let (plan, _) =
+            facts::observing(Vec::new(), Box::pin(planner.run(settings, &initial))).await;
+        decide(&plan.objects)?;
 
-        let run = Box::pin(application(false).run(settings, &initial)).await;
+        let losses = Vec::from_iter(plan.losses.into_iter().map(|(_, loss)| loss));
+        check_losses(&losses, dry_run || reduce_protection)?;
+
+        let mut objects = Vec::new();
+        for planned in plan.objects {
+            objects.push(if dry_run { planned.shown } else { self.apply_object(planned).await });
+        }
 
         // One state backup serves all groups.
         let mut not_durable = None;
-        if run.needs_state_backup && !dry_run {
+        if plan.needs_state_backup && !dry_run {
             not_durable = effects::durability_warning(&self.leader.await_durability().await);
         }
 
         Ok(AppliedSettings {
-            reduces_protection: !run.losses.is_empty(),
+            reduces_protection: !losses.is_empty(),
             dry_run,
-            objects: run.done,
+            objects,
             not_durable,
         })
     }
+}
+
+/// The reason of a refusal is no fact: it may quote a server, and nothing is done either way.
+fn decide(objects: &[PlannedObject]) -> Result<(), Status> {
+    facts::decide(|facts| {
+        let topic = facts.topic("settings");
+
+        for (index, PlannedObject { shown, .. }) in objects.iter().enumerate() {
+            let AppliedObject { kind, name, outcome, changes, warnings, approval, .. } = shown;
+            let plan = json!({
+                "is_new": shown.action == SettingsAction::Create,
+                "is_refused": *outcome == SettingsOutcome::Refused,
+                "changes": changes,
+                "warnings": warnings,
+                "approval": approval,
+            });
+            topic.add(&format!("{index:06} {kind} {name}"), name, &plan);
+        }
+    })
 }
 
 /// After the loss of a fabric, the operator may have added a target again under another name.
@@ -118,173 +144,48 @@ fn adopt_target_names(document: &mut FabricSettings, current: &FabricSettings) {
     }
 }
 
-impl Application<'_> {
+impl Planner<'_> {
     async fn run(mut self, settings: FabricSettings, initial: &State) -> Self {
         for group in settings.groups {
-            // A dry run waits for nothing, and the connection has to answer its pings meanwhile.
+            // Planning waits for nothing, and the connection has to answer its pings meanwhile.
             tokio::task::yield_now().await;
-            let result = Box::pin(self.group(group)).await;
-            self.end(result);
+            self.plan(|planner| planner.group(group));
         }
         for target in settings.targets {
-            let result = self.target(target).await;
-            self.end(result);
+            let before = self.planned.clone();
+            let result = Box::pin(self.target(target)).await;
+            self.end(result, before);
         }
-        for policy in settings.copy_policies.clone() {
-            let result = self.copy_policy(policy).await;
-            self.end(result);
+        for policy in settings.copy_policies {
+            tokio::task::yield_now().await;
+            self.plan(|planner| planner.copy_policy(policy));
         }
         for receiver in settings.receivers {
-            let result = self.receiver(receiver).await;
-            self.end(result);
+            self.plan(|planner| planner.receiver(receiver));
         }
         for (group, policy) in settings.standby_policies {
-            let result = self.standby_policy(&group, policy).await;
-            self.end(result);
+            self.plan(|planner| planner.standby_policy(group, policy));
         }
         for (name, host) in settings.hosts {
-            let result = self.host(name, host).await;
-            self.end(result);
+            self.plan(|planner| planner.host(&name, host));
         }
         for (name, vm) in settings.vms {
-            let result = self.vm(&name, vm).await;
-            self.end(result);
+            self.plan(|planner| planner.vm(&name, vm));
         }
 
         self.warn_of_lost_protection(initial);
-        self.count_stopped_copies(&settings.copy_policies);
+        self.warn_of_stopped_copies(initial);
         self
     }
 
-    async fn target(
-        &mut self,
-        TargetDefinition { name, url, mut settings }: TargetDefinition,
-    ) -> Result<(), Status> {
-        let old = self.current.targets.iter().find(|it| it.name == name).cloned();
+    fn plan(&mut self, object: impl FnOnce(&mut Self) -> Result<(), Status>) {
+        let before = self.planned.clone();
+        let result = object(self);
 
-        // The storage nodes of a new fabric may have other names.
-        let is_unknown =
-            |node: &mut String| !node.is_empty() && !self.planned.storage.nodes.contains_key(node);
-        let mut unknown_node = None;
-        if let Some(old) = &old
-            && let Some(node) = settings.node.take_if(is_unknown)
-        {
-            settings.node.clone_from(&old.settings.node);
-            unknown_node = Some(node);
-        }
-
-        let action = self.begin("target", &name, old.as_ref().map(|it| &it.settings), &settings)?;
-        if let Some(node) = unknown_node {
-            self.warn(inventory::left_out("storage node", &node));
-        }
-        let old_period = old.as_ref().and_then(|old| old.settings.immutable_for_ms);
-        if settings.immutable_for_ms.is_some_and(|period| Some(period) < old_period) {
-            self.lose("new copies get shorter locks".to_owned());
-        }
-        if let Some(old) = old.filter(|old| old.url != url) {
-            self.warn(format!("it stays at {}", old.url));
-        }
-        let add = format!("outrider target add {} {}", quote(&name), quote(&url));
-        let url = match action {
-            _ if self.is_survey => return Ok(()),
-            SettingsAction::Keep => return Ok(()),
-            SettingsAction::Change => String::new(),
-            SettingsAction::Create => url,
-        };
-        // The document comes from other machines, on which the folder was mounted.
-        let allow_local = Some(settings.allow_local);
-        let request = api::NewTarget { name, url, settings, dry_run: self.dry_run };
-        match self.service.set_target(request, allow_local).await {
-            Err(error) if action == SettingsAction::Create => Err(Status::failed_precondition(
-                format!("add it with `{add}`, and apply the settings again: {}", error.message()),
-            )),
-            result => {
-                let warnings = result?.probe.unwrap_or_default().warnings;
-                warnings.into_iter().for_each(|warning| self.warn(warning));
-                Ok(())
-            }
-        }
+        self.end(result, before);
     }
 
-    async fn copy_policy(
-        &mut self,
-        CopyPolicyDefinition { name, target, settings }: CopyPolicyDefinition,
-    ) -> Result<(), Status> {
-        let old = self.current.copy_policies.iter().find(|it| it.name == name).cloned();
-        let action =
-            self.begin("copy policy", &name, old.as_ref().map(|it| &it.settings), &settings)?;
-        if let Some(old) = old.filter(|old| old.target != target) {
-            return Err(Status::failed_precondition(format!(
-                "it copies to target {:?}; give the new policy another name",
-                old.target
-            )));
-        }
-        if action == SettingsAction::Keep {
-            return Ok(());
-        }
-        let group = settings.group.clone().unwrap_or_default();
-        let (has_target, has_group) = (
-            self.planned.offsite.find(&target).is_some(),
-            super::group_named(&self.planned, &group),
-        );
-        // The operation cannot preview a policy whose target or group does not exist yet.
-        if self.is_only_planned("target", &target)
-            || has_target && self.is_only_planned("group", &group)
-        {
-            if action == SettingsAction::Change {
-                self.lose(
-                    "the VMs that stay in its former group are no longer copied by it".to_owned(),
-                );
-            }
-            return if group.is_empty() { Ok(()) } else { has_group.map(drop) };
-        }
-
-        // The losses of the whole document have been accepted.
-        let settings = CopyPolicyChanges { reduce_protection: true, ..settings };
-        let dry_run = self.dry_run;
-        let reply = if action == SettingsAction::Create {
-            let request = api::NewCopyPolicy { name, target, group, settings, dry_run };
-            self.service.add_copy_policy(request).await?
-        } else {
-            self.service.edit_copy_policy(&name, settings, dry_run).await?
-        };
-        self.warn_of_losses(
-            (reply.expiring, "off-site copies"),
-            reply.copy_loss.unwrap_or_default(),
-        );
-        Ok(())
-    }
-
-    async fn receiver(
-        &mut self,
-        ReceiverDefinition { name, settings, secrets }: ReceiverDefinition,
-    ) -> Result<(), Status> {
-        let old =
-            self.current.receivers.iter().find(|it| it.name == name).map(|it| it.settings.clone());
-        let action = self.begin("receiver", &name, old.as_ref(), &settings)?;
-        if action == SettingsAction::Keep {
-            return Ok(());
-        }
-        let hint = if secrets.is_none() {
-            "; an export has no passwords and URLs, so add them under `secrets`"
-        } else {
-            ""
-        };
-        let request = SetReceiverRequest {
-            name,
-            settings,
-            secrets: secrets.unwrap_or_default(),
-            replace: true,
-        };
-        let checked = self.service.check_alert_receiver(request.clone());
-        checked.map_err(|error| Status::invalid_argument(format!("{}{hint}", error.message())))?;
-        if !self.dry_run {
-            self.service.set_alert_receiver(request).await?;
-        }
-        Ok(())
-    }
-
-    /// Adds the result of the next object.
+    /// Adds the next object.
     fn begin<T: Serialize>(
         &mut self,
         kind: &str,
@@ -292,22 +193,27 @@ impl Application<'_> {
         old: Option<&T>,
         new: &T,
     ) -> Result<SettingsAction, Status> {
-        let is_repeated = self.done.iter().any(|it| it.kind == kind && it.name == name);
+        let mut earlier = self.objects.iter().map(|object| &object.shown);
+        let is_repeated = earlier.any(|object| object.kind == kind && object.name == name);
         let changes = difference::describe(old, new, matches!(kind, "receiver" | "standby policy"));
         let action = match old {
             None => SettingsAction::Create,
             Some(_) if changes.is_empty() => SettingsAction::Keep,
             Some(_) => SettingsAction::Change,
         };
-        self.done.push(AppliedObject {
+        let shown = AppliedObject {
             kind: kind.to_owned(),
             name: name.to_owned(),
             action,
+            outcome: SettingsOutcome::Complete,
             changes,
             warnings: Vec::new(),
+            approval: None,
             error: None,
             option: None,
-        });
+        };
+        self.objects.push(PlannedObject { shown, steps: Vec::new() });
+
         if is_repeated {
             Err(Status::invalid_argument("the settings have it twice; remove one"))
         } else {
@@ -315,24 +221,78 @@ impl Application<'_> {
         }
     }
 
-    fn end(&mut self, result: Result<(), Status>) {
-        if let Some(object) = self.done.last_mut() {
-            object.option = result.as_ref().err().and_then(api::settling_key);
-            object.error = result.err().map(|error| error.message().to_owned());
+    /// An object is refused as a whole, so the later ones are planned on the state `before` it.
+    fn end(&mut self, result: Result<(), Status>, before: State) {
+        let Err(error) = result else { return };
+        let index = self.objects.len().saturating_sub(1);
+        self.losses.retain(|(object, _)| *object != index);
+        self.stopped_copies.retain(|(object, _)| *object != index);
+        self.planned = before;
+
+        if let Some(PlannedObject { shown, steps }) = self.objects.last_mut() {
+            steps.clear();
+            shown.outcome = SettingsOutcome::Refused;
+            shown.option = api::settling_key(&error);
+            shown.error = Some(error.message().to_owned());
         }
     }
 
+    /// Makes a change in the planned state.
+    fn try_change(&mut self, change: Change) -> Result<(), Status> {
+        match self.planned.apply(Command { at_ms: self.service.now(), change }) {
+            Outcome::Refused(refusal) => Err(refused(&refusal)),
+            _ => Ok(()),
+        }
+    }
+
+    fn add_step(&mut self, step: Step) {
+        if let Some(object) = self.objects.last_mut() {
+            object.steps.push(step);
+        }
+    }
+
+    /// Says whether the last step, which is `what`, waits for a second operator or is their approval.
+    fn note_approval(&mut self, identity: Option<&str>, what: &str) -> Result<(), Status> {
+        let Some(identity) = identity else { return Ok(()) };
+        let Some(role) = self.service.approval_role(identity)? else { return Ok(()) };
+        let Some(PlannedObject { shown, steps }) = self.objects.last_mut() else { return Ok(()) };
+
+        if let ApprovalRole::Approves { first } = role {
+            shown.approval = Some(format!("{first} has asked for {what}, and you approve it"));
+            return Ok(());
+        }
+
+        shown.approval = Some(format!("{what} needs the approval of a second operator"));
+        shown.outcome = if steps.len() > 1 {
+            SettingsOutcome::PartlyAwaitsApproval
+        } else {
+            SettingsOutcome::AwaitsApproval
+        };
+        Ok(())
+    }
+
+    /// Refuses a lock period that becomes unusually long. One that is accepted is still shown.
+    fn check_lock(&mut self, old_ms: u64, new_ms: u64, is_accepted: bool) -> Result<(), Status> {
+        match check_lock(new_ms, new_ms <= old_ms) {
+            Err(risk) if is_accepted || self.long_lock => self.warn(risk.harm),
+            checked => checked?,
+        }
+        Ok(())
+    }
+
     fn warn(&mut self, warning: String) {
-        if let Some(object) = self.done.last_mut() {
-            object.warnings.push(warning);
+        if let Some(object) = self.objects.last_mut() {
+            object.shown.warnings.push(warning);
         }
     }
 
     /// Records a loss that the present object causes.
     fn lose(&mut self, loss: String) {
-        if let Some(object) = self.done.last_mut() {
-            self.losses.push(format!("{} {:?}: {loss}", object.kind, object.name));
-            object.warnings.push(loss);
+        let index = self.objects.len().saturating_sub(1);
+
+        if let Some(PlannedObject { shown, .. }) = self.objects.last_mut() {
+            self.losses.push((index, format!("{} {:?}: {loss}", shown.kind, shown.name)));
+            shown.warnings.push(loss);
         }
     }
 
@@ -340,55 +300,40 @@ impl Application<'_> {
         if expiring > 0 {
             self.lose(format!("{expiring} {what} expire"));
         }
-        for vm in loss.vms {
-            self.warn(format!(
-                "VM {:?} is no longer copied to target {:?}, unless a later policy covers it",
-                vm.name, vm.target
-            ));
-            self.stopped_copies.push(vm);
-        }
+
+        let index = self.objects.len().saturating_sub(1);
+        self.stopped_copies.extend(loss.vms.into_iter().map(|copy| (index, copy)));
     }
 
-    fn count_stopped_copies(&mut self, policies: &[CopyPolicyDefinition]) {
-        let mut vms = std::mem::take(&mut self.stopped_copies);
-        vms.retain(|copy| {
-            let key = copy.vm.parse::<VmKey>().ok();
-            let group = key.and_then(|key| self.planned.group_of(&key)).map(|(_, it)| &it.name);
+    /// Compares the whole document, because a later policy may continue what an object has stopped.
+    fn warn_of_stopped_copies(&mut self, initial: &State) {
+        let loss = losses::of_copies(initial, &self.planned);
+        let stopped = BTreeSet::from_iter(loss.vms.iter().map(|copy| (&copy.vm, &copy.target)));
 
-            !policies.iter().any(|policy| {
-                policy.target == copy.target
-                    && group.is_some()
-                    && policy.settings.group.as_ref() == group
-            })
-        });
+        for (index, api::StoppedCopy { vm, name, target }) in &self.stopped_copies {
+            if stopped.contains(&(vm, target)) {
+                let warning = format!("VM {name:?} is no longer copied to target {target:?}");
+                self.objects[*index].shown.warnings.push(warning);
+            }
+        }
 
-        self.losses.extend(describe_losses(&api::CopyLoss { vms, ..Default::default() }));
+        let index = self.objects.len();
+        self.losses.extend(describe_losses(&loss).into_iter().map(|loss| (index, loss)));
     }
 
     /// Compares the whole document, because a later object may give back what an earlier one took.
     fn warn_of_lost_protection(&mut self, initial: &State) {
         for loss in protection::losses::between(initial, &self.planned) {
-            let changed_objects =
-                self.done.iter_mut().filter(|object| object.action != SettingsAction::Keep);
-            let cause = changed_objects.min_by_key(|object| {
-                (
-                    object.kind != "group",
-                    object.name != loss.to_group,
-                    object.name != loss.from_group,
-                )
+            let objects = self.objects.iter_mut().enumerate();
+            let changed_objects = objects.filter(|(_, object)| !object.steps.is_empty());
+            let cause = changed_objects.min_by_key(|(_, PlannedObject { shown, .. })| {
+                (shown.kind != "group", shown.name != loss.to_group, shown.name != loss.from_group)
             });
 
-            if let Some(object) = cause {
-                self.losses.push(protection_warning(&loss));
-                object.warnings.push(protection_warning(&loss));
+            if let Some((index, object)) = cause {
+                self.losses.push((index, protection_warning(&loss)));
+                object.shown.warnings.push(protection_warning(&loss));
             }
         }
-    }
-
-    fn is_only_planned(&self, kind: &str, name: &str) -> bool {
-        let is_created =
-            |it: &AppliedObject| it.action == SettingsAction::Create && it.error.is_none();
-        self.dry_run
-            && self.done.iter().any(|it| it.kind == kind && it.name == name && is_created(it))
     }
 }

@@ -1,7 +1,8 @@
 // Exports the settings, and applies a file of them after a preview.
 import { ask } from "../api.js";
 import { fill, h } from "../dom.js";
-import { action, badge, card, copyable, failure, field, folded, may, option, pageTitle, problem, say } from "../parts.js";
+import { livePlan } from "../live-plan.js";
+import { action, badge, card, copyable, failure, field, folded, option, pageTitle, problem } from "../parts.js";
 import { askingAboutRisk } from "../risk.js";
 import { definePage } from "../routes.js";
 import { supportCard } from "../support.js";
@@ -29,52 +30,89 @@ async function read(file) {
   }
 }
 
-function details(/** @type {Api.AppliedObject} */ { action: what, changes, warnings, error }) {
-  const list = changes.length > 0 && h("ul", { class: "plain" }, changes.map((line) => h("li", null, h("code", null, line))));
-  return [error && problem({ level: "bad", what: error, actions: null }), warnings.map((text) => problem({ level: "warn", what: text, actions: null })), what === "create" ? folded(t("details"), list) : list];
+const awaitsApproval = (/** @type {Api.AppliedObject} */ { outcome }) => outcome.endsWith("awaits_approval");
+
+function details(/** @type {Api.AppliedObject} */ object) {
+  const { action: what, changes, warnings, approval, error } = object;
+  const line = (level, text) => text && problem({ level, what: text, actions: null });
+  const list = changes.length > 0 && h("ul", { class: "plain" }, changes.map((change) => h("li", null, h("code", null, change))));
+  return [
+    line(awaitsApproval(object) ? "warn" : "bad", error),
+    !error && line("warn", approval),
+    warnings.map((text) => line("warn", text)),
+    what === "create" ? folded(t("details"), list) : list,
+  ];
 }
 
-function results(/** @type {Api.AppliedSettings} */ { dry_run: isPreview, objects }) {
-  const result = (one) => (one.error ? badge("bad", t("settings.refused")) : badge(isPreview || one.action === "keep" ? "plain" : "good", word(isPreview ? "settings.will" : "settings.did", one.action)));
+function result(/** @type {Api.AppliedObject} */ object, isPreview) {
+  const { action: what, outcome } = object;
+  const done = word(isPreview ? "settings.will" : "settings.did", what);
+  if (outcome === "complete") return badge(isPreview || what === "keep" ? "plain" : "good", done);
+  return badge(awaitsApproval(object) ? "warn" : "bad", t(`settings.outcome.${outcome}`, { done }));
+}
+
+function results(/** @type {Api.AppliedSettings} */ { dry_run: isPreview, objects, not_durable: notDurable }) {
   /** @type {Column<Api.AppliedObject>[]} */
   const columns = [
     { title: t("name"), main: true, cell: (one) => h("span", { class: "name" }, one.name) },
     { title: t("kind"), cell: (one) => word("settings.kind", one.kind) },
-    { title: t("state"), cell: result },
+    { title: t("state"), cell: (one) => result(one, isPreview) },
     { title: t("details"), text: true, cell: details },
   ];
-  return table(columns, objects, { label: t("settings") });
+  return [
+    table(columns, objects, { label: t("settings") }),
+    notDurable && problem({ level: "warn", what: notDurable, actions: null }),
+    !isPreview && objects.some(awaitsApproval) && h("p", null, h("a", { href: "#/alarms" }, t("settings.showRequests"))),
+  ];
 }
 
-/** Shows in `outcome` what the request would change, with the button that applies it. */
-async function showPlan(outcome, fileName, request) {
-  const plan = await ask("POST", "/settings", { ...request, dry_run: true });
-  const send = () => askingAboutRisk((isAccepted) => ask("POST", "/settings", { ...request, reduce_protection: isAccepted }));
-  const apply = action(t("settings.apply"), async () => fill(outcome, results(await send())), { kind: "primary" });
+/** Shows in `outcome` what the settings of a file would change, with the button that applies exactly that. */
+function showPlan(outcome, fileName, content) {
+  const refusal = h("div");
+  const planned = h("div", null, badge("busy", t("loading")));
+  const choice = h("div");
+  const buttons = h("p");
+  const longLock = h("input", { type: "checkbox", name: "long_lock", onchange: () => plan.replan() });
 
-  const hasLongLock = request.long_lock || plan.objects.some((one) => one.option === "long_lock");
-  const longLock = h("input", { type: "checkbox", name: "long_lock", checked: request.long_lock });
-  longLock.addEventListener("change", () => showPlan(outcome, fileName, { ...request, long_lock: longLock.checked }).catch(say));
+  const send = (request, shown) => askingAboutRisk((isAccepted) => ask("POST", "/settings", { ...request, reduce_protection: isAccepted }, shown));
+  const confirmPlan = async () => {
+    fill(refusal);
+    try {
+      const applied = await plan.confirm(send);
+      fill(view, h("h3", null, fileName), results(applied));
+    } catch (error) {
+      fill(refusal, failure(error));
+      refusal.scrollIntoView({ block: "nearest" });
+    }
+  };
+  const apply = action(t("settings.apply"), confirmPlan, { kind: "primary" });
 
-  const hasChanges = plan.objects.some((one) => one.action !== "keep" && !one.error);
-  const heading = h("h3", null, fileName);
-  fill(outcome, heading, hasLongLock && option(longLock, t("settings.longLock")), hasChanges && h("p", null, apply));
-  // The errors name the box, which must be on the page by then.
-  heading.after(results(plan));
+  const plan = livePlan({
+    read: () => ({ settings: content, long_lock: longLock.checked }),
+    preview: (request) => ask("POST", "/settings", { ...request, dry_run: true }),
+    show({ answer, error }) {
+      const objects = answer?.objects ?? [];
+      // The errors name the box, which must be on the page by then.
+      if (!longLock.isConnected && objects.some((one) => one.option === "long_lock")) fill(choice, option(longLock, t("settings.longLock")));
+      fill(planned, error ? failure(error) : results(answer));
+      fill(buttons, objects.some((one) => one.action !== "keep" && one.outcome !== "refused") && apply);
+    },
+  });
+  const view = h("div", null, h("h3", null, fileName), planned, choice, refusal, buttons);
+  fill(outcome, view);
+  plan.replan();
 }
 
 export const settings = definePage("settings", {
   load: async () => ({}),
   render() {
-    if (!may("admin")) return [pageTitle(t("settings")), h("p", null, t("notAllowed"))];
     const outcome = h("div", { "aria-live": "polite" });
     const preview = async ({ target: input }) => {
       const [file] = input.files;
       if (!file) return;
-      fill(outcome, badge("busy", t("loading")));
       input.disabled = true;
       try {
-        await showPlan(outcome, file.name, { settings: await read(file), long_lock: false });
+        showPlan(outcome, file.name, await read(file));
       } catch (error) {
         fill(outcome, failure(error));
       }

@@ -1,25 +1,25 @@
-//! Applies the definition of one protection group.
+//! Plans the definition of one protection group.
 
 use std::collections::BTreeSet;
 
 use outrider_api::{CopyLoss, GroupDefinition, SettingsAction};
 use outrider_proto::ids::{GroupId, VmKey};
 use outrider_settings::group::GroupSettings;
-use outrider_settings::ranges::check_lock;
+use outrider_settings::retention::RetentionRule;
 use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::retention::RetentionChange;
-use outrider_state::{Change, Command, Outcome, State};
+use outrider_state::{Change, State};
 use tonic::Status;
 
-use super::Application;
+use super::steps::Step;
+use super::{Planner, difference};
 use crate::api::operator::groups::changes;
-use crate::api::operator::retention::{effects, rule_of};
+use crate::api::operator::retention::{effects, rule_identity, rule_of};
 use crate::api::operator::targets::losses;
 use crate::api::operator::{group_named, names};
-use crate::api::refused;
 
-impl Application<'_> {
-    pub(super) async fn group(&mut self, mut new: GroupDefinition) -> Result<(), Status> {
+impl Planner<'_> {
+    pub(super) fn group(&mut self, mut new: GroupDefinition) -> Result<(), Status> {
         let before = self.planned.clone();
         let existing = before.groups.iter().find(|(_, group)| group.name == new.name);
         let rule = existing.map(|(id, _)| rule_of(&before, *id)).unwrap_or_default();
@@ -56,34 +56,64 @@ impl Application<'_> {
 
         let old_lock_ms = existing.map_or(0, |(_, group)| group.lock_for_ms);
         let lock_ms = new.settings.lock_for_ms.unwrap_or(old_lock_ms);
-        check_lock(lock_ms, self.long_lock || new.settings.long_lock || lock_ms <= old_lock_ms)?;
+        self.check_lock(old_lock_ms, lock_ms, new.settings.long_lock)?;
 
-        let GroupDefinition { name, settings, paused, vm_policies } = new;
-        let settings = GroupSettings { name: Some(name.clone()), ..settings };
-        self.save_group(existing.map(|(id, _)| *id), settings).await?;
-        let group = group_named(&self.planned, &name)?;
+        // Retention is a step of its own, and the last, because it may wait for a second operator.
+        new.settings.keep = None;
+        if old.is_none() || !difference::describe(old.as_ref(), &new, false).is_empty() {
+            self.group_without_retention(existing.map(|(id, _)| *id), &new)?;
+        }
+        let group = group_named(&self.planned, &new.name)?;
         self.needs_state_backup |= effects::concerns_retention(&before, &self.planned, group);
+
+        if let Some(new_rule) = keep.filter(|keep| *keep != rule) {
+            if existing.is_some() && new_rule.keeps_less_than(rule) {
+                self.warn(format!("its retention becomes shorter: {new_rule}, instead of {rule}"));
+            }
+            self.retention(group, new.name, new_rule)?;
+        }
+
+        self.warn_of_group_losses(&before, group);
+        Ok(())
+    }
+
+    fn group_without_retention(
+        &mut self,
+        id: Option<GroupId>,
+        new: &GroupDefinition,
+    ) -> Result<(), Status> {
+        let GroupDefinition { name, settings, paused, vm_policies } = new.clone();
+        self.save_group(id, &name, GroupSettings { name: Some(name.clone()), ..settings })?;
+        let group = group_named(&self.planned, &name)?;
 
         let is_paused = self.planned.groups[&group].paused.is_some();
         if let Some(paused) = paused.filter(|paused| *paused != is_paused) {
             let by = &self.service.caller.name;
             let change = changes::pause(&self.planned, group, paused, by, self.service.now())?;
-            self.change_group(change).await?;
-        }
-        if let Some(rule) = keep.filter(|keep| *keep != rule) {
-            if !self.dry_run {
-                self.service.set_rule(group, rule).await?;
-            }
-            self.plan(Change::Retention(Box::new(RetentionChange::SetRule { group, rule })))?;
-            self.needs_state_backup = true;
+            self.try_change(change)?;
+            self.add_step(Step::PauseGroup { group: name.clone(), paused });
         }
 
-        self.warn_of_group_losses(&before, group);
         for (only_for, policy) in vm_policies {
             let settings = GroupSettings { only_for, policy, ..GroupSettings::default() };
-            self.save_group(Some(group), settings).await?;
+            self.save_group(Some(group), &name, settings)?;
         }
         Ok(())
+    }
+
+    fn retention(
+        &mut self,
+        group: GroupId,
+        name: String,
+        rule: RetentionRule,
+    ) -> Result<(), Status> {
+        let keeps_less = rule.keeps_less_than(rule_of(&self.planned, group));
+        let identity = keeps_less.then(|| rule_identity(group, rule));
+
+        self.try_change(Change::Retention(Box::new(RetentionChange::SetRule { group, rule })))?;
+        self.add_step(Step::SetRetention { group: name, rule });
+        self.needs_state_backup = true;
+        self.note_approval(identity.as_deref(), "the retention policy")
     }
 
     /// A document may have many groups, and a comparison of the copies looks at all of them. So it is
@@ -132,32 +162,19 @@ impl Application<'_> {
         .collect()
     }
 
-    /// The losses and the locks of the whole document have been checked.
-    async fn save_group(
+    fn save_group(
         &mut self,
         id: Option<GroupId>,
+        name: &str,
         settings: GroupSettings,
     ) -> Result<(), Status> {
-        let change = self.service.plan_settings(&self.planned, id, settings)?;
+        self.try_change(self.service.plan_settings(&self.planned, id, settings.clone())?)?;
 
-        self.change_group(change).await
-    }
-
-    async fn change_group(&mut self, change: Change) -> Result<(), Status> {
-        self.plan(change.clone())?;
-
-        if !self.dry_run {
-            let result = self.service.propose_group_change(change).await;
-            self.planned = self.service.read(State::clone);
-            result?;
-        }
+        let settings = Box::new(settings);
+        self.add_step(match id {
+            Some(_) => Step::EditGroup { group: name.to_owned(), settings },
+            None => Step::CreateGroup(settings),
+        });
         Ok(())
-    }
-
-    fn plan(&mut self, change: Change) -> Result<(), Status> {
-        match self.planned.apply(Command { at_ms: self.service.now(), change }) {
-            Outcome::Refused(refusal) => Err(refused(&refusal)),
-            _ => Ok(()),
-        }
     }
 }
