@@ -380,7 +380,7 @@ async fn tickets_last_for_hours_and_storage_nodes_hear_at_once_who_was_removed()
     let latest =
         SystemClock::new().unix_millis() + u64::try_from(VALIDITY.as_millis()).expect("fits");
     assert!(ticket.not_after_unix_ms <= latest);
-    let forget = api::ForgetHostRequest { force: true };
+    let forget = api::ForgetHostRequest { force: true, dry_run: false };
     fabric
         .operator()
         .await

@@ -6,7 +6,11 @@ pub(crate) mod browser;
 mod daily_work;
 #[cfg(target_os = "linux")]
 mod directory;
+#[cfg(target_os = "linux")]
+mod every_page;
 mod extreme_numbers;
+#[cfg(target_os = "linux")]
+mod files;
 #[cfg(target_os = "linux")]
 mod first_day;
 mod guards;
@@ -34,6 +38,8 @@ mod rollback;
 pub(crate) mod scoped_users;
 #[cfg(target_os = "linux")]
 mod screenshots;
+#[cfg(target_os = "linux")]
+mod selections;
 #[cfg(target_os = "linux")]
 mod standbys;
 mod targets;

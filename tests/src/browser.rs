@@ -85,6 +85,12 @@ impl Browser {
     /// Opens a window of the given size.
     #[must_use]
     pub fn open(width: u32, height: u32, dark: bool) -> Self {
+        Self::open_in("en-US", width, height, dark)
+    }
+
+    /// Opens a window that asks for pages in this language, such as `de`.
+    #[must_use]
+    pub fn open_in(language: &str, width: u32, height: u32, dark: bool) -> Self {
         let profile = tempfile::tempdir().expect("a folder");
         let (driver, output, port) = start_driver();
         let mut args = vec![
@@ -97,6 +103,7 @@ impl Browser {
             "--disable-component-update".to_owned(),
             "--disable-sync".to_owned(),
             "--lang=en-US".to_owned(),
+            format!("--accept-lang={language}"),
             format!("--window-size={width},{height}"),
             format!("--user-data-dir={}", profile.path().display()),
         ];

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::alarms::notify::stored;
-use crate::api::operator::access::users::group_names;
+use crate::api::operator::access::user_view::group_names;
 use crate::api::operator::is_blank;
 use crate::identity::kek::ActiveKek;
 

@@ -36,13 +36,15 @@ calls! {
     user_calls;
 
     /// users
-    list_users: GET "/users" () -> UserList, Admin;
+    list_users: GET "/users" () -> UserList, Admin, previews;
     /// add a user
     add_user: POST "/users" (NewUser) -> UserAnswer, Admin;
     /// change a user's role, password or scope, or remove the second factor
-    change_user: PATCH "/users/{user}" (UserChanges) -> UserAnswer, Admin, idempotent, example(r#"{"role": "restore-operator", "groups": ["web"]}"#);
+    change_user: PATCH "/users/{user}" (UserChanges) -> UserAnswer, Admin, idempotent, previews,
+        confirms, example(r#"{"role": "restore-operator", "groups": ["web"]}"#);
     /// remove a user with its sessions and tokens
-    remove_user: DELETE "/users/{user}" (RemoveUserRequest) -> AccessWithdrawal, Admin;
+    remove_user: DELETE "/users/{user}" (RemoveUserRequest) -> AccessWithdrawal, Admin, previews,
+        confirms;
     /// API tokens
     list_tokens: GET "/tokens" () -> ApiTokenList, Admin;
     /// create an API token; only this answer shows it
@@ -50,13 +52,13 @@ calls! {
         example(r#"{"name": "grafana", "role": "viewer", "valid_days": 90}"#);
     /// remove an API token with the tokens that were created through it
     remove_token: DELETE "/tokens/{token}" (RemoveAccessRequest) -> AccessWithdrawal, Admin,
-        coded_objections;
+        coded_objections, previews, confirms;
 }
 
 calls! {
     audit_calls;
 
-    /// who did what, newest first; as CSV all entries, oldest first
+    /// who did what, newest first; as CSV all that match, oldest first
     list: GET "/audit" (AuditQuery) -> AuditLog, Auditor, coded_objections;
 }
 
@@ -151,6 +153,7 @@ pub struct RemoveSecondFactorRequest {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct User {
     pub name: String,
+    /// The role in effect. A scoped user is at most a `restore-operator`.
     #[schema(value_type = UserRole)]
     pub role: String,
     pub created_unix_ms: u64,
@@ -163,6 +166,9 @@ pub struct User {
     pub provider: String,
     /// The user's scope; empty: all groups.
     pub groups: Vec<String>,
+    /// The entries of `groups` that are the ids of deleted groups. They give access to nothing.
+    #[serde(default)]
+    pub deleted_groups: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -200,6 +206,9 @@ pub struct RemoveAccessRequest {
     /// Hand the tokens that it has created over to the caller, instead of ending them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keep_tokens: bool,
+    /// Only answer what would happen.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -211,6 +220,9 @@ pub struct RemoveUserRequest {
     /// Also if no other user is an administrator. It counts only with an operator's certificate.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+    /// Only answer what would happen.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 #[derive(Default, Serialize, Deserialize, ToSchema)]
@@ -248,6 +260,9 @@ pub struct UserChanges {
     /// Also if no user is an administrator afterwards. It counts only with an operator's certificate.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+    /// Only answer what would happen.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -260,6 +275,9 @@ pub struct ApiToken {
     /// Its scope; empty: all groups.
     #[serde(default)]
     pub groups: Vec<String>,
+    /// The entries of `groups` that are the ids of deleted groups. They give access to nothing.
+    #[serde(default)]
+    pub deleted_groups: Vec<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -297,7 +315,7 @@ pub struct AuditQuery {
     /// Only entries that contain each of these words, in any letter case; values count too.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub search: String,
-    /// CSV has all entries, oldest first.
+    /// CSV has all entries that match the search, oldest first.
     pub format: ListFormat,
 }
 

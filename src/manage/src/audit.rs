@@ -22,8 +22,8 @@ pub(super) struct AuditArgs {
     /// Show only entries that contain each of these words, such as "ann keep.daily"
     #[arg(long, value_name = "WORDS")]
     search: Option<String>,
-    /// Print all entries as CSV, oldest first, each with the hash that chains it to the one before
-    #[arg(long, conflicts_with_all = ["limit", "before", "search"])]
+    /// Print all entries that match as CSV, oldest first, each with the hash that chains it to the one before
+    #[arg(long, conflicts_with_all = ["limit", "before"])]
     csv: bool,
     #[command(flatten)]
     connection: Connection,

@@ -9,6 +9,7 @@ use outrider_terminal::{CommandResult, output};
 use serde::Serialize;
 
 use super::connect::Connection;
+use super::user::scoped_role;
 use super::{show, withdrawal};
 
 #[derive(Debug, Subcommand)]
@@ -84,8 +85,8 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Remove { name, keep_tokens, connection } => {
             let call = api::user_calls::remove_token().of(&name);
-            let ended =
-                connection.open()?.call(call, &api::RemoveAccessRequest { keep_tokens }).await?;
+            let request = api::RemoveAccessRequest { keep_tokens, dry_run: false };
+            let ended = connection.open()?.call(call, &request).await?;
 
             withdrawal::report(&ended);
             if json {
@@ -103,5 +104,7 @@ const HEADERS: [&str; 5] = ["token", "role", "expires", "created", "by"];
 fn row(token: &api::ApiToken) -> [String; 5] {
     let (expires, created) =
         (output::time(token.expires_unix_ms), output::time(token.created_unix_ms));
-    [token.name.clone(), token.role.to_string(), expires, created, token.created_by.clone()]
+    let role = scoped_role(token.role.as_str(), &token.groups, &token.deleted_groups);
+
+    [token.name.clone(), role, expires, created, token.created_by.clone()]
 }

@@ -240,7 +240,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Token(command) => return super::token::run(command, json).await,
         Command::Remove { name, options: WithdrawalOptions { keep_tokens, force }, connection } => {
-            let request = api::RemoveUserRequest { keep_tokens, force };
+            let request = api::RemoveUserRequest { keep_tokens, force, dry_run: false };
             let removal = api::user_calls::remove_user().of(&name);
             let ended = connection.open()?.call(removal, &request).await?;
 
@@ -281,6 +281,18 @@ async fn change(
     Ok(answer)
 }
 
+/// A role with the groups for which it holds.
+pub(super) fn scoped_role(role: &str, groups: &[String], deleted_groups: &[String]) -> String {
+    if groups.is_empty() {
+        return role.to_owned();
+    }
+
+    let names = groups.iter().map(|group| {
+        if deleted_groups.contains(group) { "a deleted group" } else { group.as_str() }
+    });
+    format!("{role} for {}", Vec::from_iter(names).join(", "))
+}
+
 const HEADERS: [&str; 7] =
     ["user", "role", "logs in by", "sessions", "created", "by", "password set"];
 
@@ -291,9 +303,6 @@ fn row(u: api::User) -> [String; 7] {
         (true, true) => "password and code".to_owned(),
         (true, false) => "password".to_owned(),
     };
-    let role = match u.groups.is_empty() {
-        true => u.role,
-        false => format!("{} for {}", u.role, u.groups.join(", ")),
-    };
+    let role = scoped_role(&u.role, &u.groups, &u.deleted_groups);
     [u.name, role, login, u.sessions.to_string(), created, u.created_by, password]
 }

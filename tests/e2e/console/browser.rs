@@ -191,7 +191,7 @@ async fn a_viewer_on_a_phone_sees_everything_and_is_offered_no_changes() {
         ("groups", "when asked"),
         ("groups/servers", "Next runs"),
         ("storage", "s1"),
-        ("restore/mail", "Your role does not allow this."),
+        ("restore/mail", "Your role or your groups do not allow this."),
     ] {
         browser.visit(page);
         let text = browser.shows(shown).await;

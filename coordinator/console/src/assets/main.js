@@ -5,7 +5,7 @@ import { LOST_AFTER, outage } from "./contact.js";
 import { fill, h, morph } from "./dom.js";
 import { duration, instant } from "./format.js";
 import { comeBack, login } from "./pages/login.js";
-import { failure, may, me, pageTitle, say } from "./parts.js";
+import { failure, mayOpen, me, pageTitle, say } from "./parts.js";
 import { ROUTES, currentRoute, frame, pageOf } from "./routes.js";
 import { resetTables } from "./table.js";
 import { language, t } from "./texts.js";
@@ -24,7 +24,7 @@ let redrawing = 0;
 let provider = null;
 
 function navigation() {
-  const listed = ROUTES.filter(({ section, role = "viewer", unscoped }) => section !== undefined && may(role) && !(unscoped && me.scoped));
+  const listed = ROUTES.filter((route) => route.section !== undefined && mayOpen(route));
   const link = ({ path, title }) => h("a", { href: `#/${path}`, "data-path": path, onclick: () => openMenu(false) }, t(title), h("span", { class: "count", "data-count": path }));
   const section = (name) => [name && h("span", { class: "section" }, t(`section.${name}`)), listed.filter((route) => route.section === name).map(link)];
   return h("nav", { "aria-label": "Outrider" }, [...new Set(listed.map((route) => route.section))].map(section), h("a", { class: "apart", href: "/manual/", target: "_blank" }, t("manual")));
@@ -100,6 +100,8 @@ async function go(filtering = false) {
 
 async function load(anew = current.failed) {
   const shown = current;
+  if (!mayOpen(shown.route)) return draw([pageTitle(t(shown.route.title)), h("p", { role: "alert" }, t("notAllowed"))], true);
+
   loadedAt = Date.now();
   shown.outdatedSince ||= loadedAt;
   let content;
@@ -245,7 +247,8 @@ watchers.loggedOut = () => {
 };
 
 document.documentElement.lang = language;
-addEventListener("hashchange", () => current && go());
+// Without a session, the address may be a new setup link.
+addEventListener("hashchange", () => (current ? go() : app.querySelector(".login h1") && begin(null)));
 document.addEventListener("visibilitychange", () => {
   if (document.hidden) return;
   showState();
@@ -254,6 +257,12 @@ document.addEventListener("visibilitychange", () => {
 addEventListener("click", (event) => closeMenus(/** @type {Element} */ (event.target).closest("summary")?.parentElement));
 // The second click of a double click would confirm whatever the first has brought up.
 addEventListener("click", (event) => event.detail > 1 && /** @type {Element} */ (event.target).closest("[type=submit]") && event.preventDefault(), { capture: true });
+addEventListener("click", (event) => {
+  const link = /** @type {Element} */ (event.target).closest('a[download][href^="/api/"]');
+  if (!(link instanceof HTMLAnchorElement)) return;
+  event.preventDefault();
+  if (event.detail < 2) import("./download.js").then(({ download }) => download(link), say);
+});
 addEventListener("keydown", (event) => {
   if (event.key === "Escape") closeMenus();
   const typing = event.target instanceof Element && event.target.closest("input, select, textarea, dialog");

@@ -6,13 +6,10 @@ import { bytes, exact, moment, relative } from "./format.js";
 import { errorCodeLink, helpLink, manualLink } from "./manual.js";
 import { controlLabel, optionName } from "./options.js";
 import { remedyButtons } from "./remedies.js";
-import { address, frame } from "./routes.js";
+import { address } from "./routes.js";
 import { t, word } from "./texts.js";
 
-const MAX_POINT_OPTIONS = 100;
 const BAD_REQUEST = "OUT-C-0065";
-/** The test restores whose screenshots could not be fetched. */
-const missingScreenshots = new Set();
 
 /** Each role includes those before it. */
 export const LADDER = ["viewer", "auditor", "operator", "restore-operator", "admin"];
@@ -24,6 +21,9 @@ export const me = { name: "", role: "viewer", scoped: false };
 export function may(role) {
   return LADDER.indexOf(me.role) >= LADDER.indexOf(role);
 }
+
+/** Whether the page of a route is open to the current user. */
+export const mayOpen = ({ role = "viewer", unscoped = false }) => may(role) && !(unscoped && me.scoped);
 
 // One colour means one thing, and a sign says the same without colour.
 const SEVERITY = { ok: "good", info: "plain", warning: "warn", critical: "bad" };
@@ -43,7 +43,7 @@ const REFERENCE = /("(?:[^"\\]|\\.)*"|docs\/(?:concepts|guides|operations|refere
 function withReferences(text) {
   const reference = (found) => {
     if (found.startsWith('"')) return found;
-    if (found.startsWith("--")) return optionName(found.slice(2).split(/[= ]/)[0]);
+    if (found.startsWith("--")) return optionName(found.slice(2).split(/[= ]/)[0], found.endsWith("=false"));
     if (found.startsWith("OUT-")) return errorCodeLink(found);
     const place = found.slice("docs/".length).replace(".md", "");
     return manualLink(place, t("manualPage", { page: place.split(/[/#]/)[1] }));
@@ -67,7 +67,7 @@ export function prose(text) {
   return [...parts, withReferences(text.slice(end))];
 }
 
-function shortId(text) {
+export function shortId(text) {
   return text.split("/").pop().slice(0, 8);
 }
 
@@ -122,51 +122,6 @@ export function runsVms(/** @type {Api.Host} */ host) {
 export function kindTag({ kind = "", is_failed_over: isFailedOver = false }) {
   if (isFailedOver) return [" ", h("span", { class: "tag" }, t("failedOver"))];
   return kind && kind !== "vm" && [" ", h("span", { class: "tag" }, word("workload", kind))];
-}
-
-/** Chooses a recovery point: one of the newest, or the one that is chosen already. Older ones are on the page of the VM. */
-export function pointSelect(/** @type {Api.RecoveryPoint[]} */ points, chosen) {
-  const text = (point) => [moment(point.taken_unix_ms), relative(point.taken_unix_ms), shortId(point.point_id), point.way_back_of && t("wayBack"), point.change_warning && t("mayBeEncrypted"), point.damage && (point.damage_unconfirmed ? t("unreadable") : t("damaged")), point.suspicion && t("suspect")].filter(Boolean).join(" · ");
-  const listed = points.filter((point, n) => n < MAX_POINT_OPTIONS || point.point_id === chosen);
-  return h("select", { name: "point", "aria-label": t("pointToUse") }, listed.map((point) => h("option", { value: point.point_id, selected: point.point_id === chosen }, text(point))));
-}
-
-const IDE_CONTROLLER = "83F8638B-8DCA-4152-9EDA-2CA8B33039B4";
-
-/** Hyper-V's slots begin with the GUID of their controller. */
-function slotName(/** @type {string} */ slot) {
-  // libvirt derives this alias from the name of the target device.
-  const device = (alias, n) => (n < 26 ? `vd${String.fromCharCode(97 + Number(n))}` : alias);
-  const onBus = (whole, guid, controller, location) => (guid.toUpperCase() === IDE_CONTROLLER ? `IDE ${controller}:${location}` : `SCSI ${location}`);
-  return slot.replace(/^([0-9a-f-]{36})\\(\d+)\\(\d+)\\[LD]$/i, onBus).replace(/^virtio-disk(\d+)$/, device);
-}
-
-/** A disk by its number, its slot and its size. */
-export function diskName(/** @type {Api.Disk} */ disk, place) {
-  return `${t("diskNumber", { n: place + 1 })} (${slotName(disk.slot)})${disk.size_bytes > 0 ? ` · ${bytes(disk.size_bytes)}` : ""}`;
-}
-
-/** What a point lacks. The agent's message names a disk of Hyper-V by its WMI path; the job's page has the reason. */
-export function omissions(/** @type {Api.RecoveryPoint} */ point) {
-  const sentence = ({ slot, message }) => (slot.includes("\\") && slotName(slot) !== slot ? t("diskOmitted", { slot: slotName(slot) }) : message);
-  return (point?.omitted_disks ?? []).map(sentence);
-}
-
-/** The picture of a VM's screen in its last test restore, for as long as the host has it. */
-export function screenshot(/** @type {Api.Vm} */ { vm, proof }) {
-  if (!proof || proof.checked !== "boot" || missingScreenshots.has(proof.job_id)) return null;
-  const missing = () => {
-    missingScreenshots.add(proof.job_id);
-    frame.redraw();
-  };
-  return h("img", { class: "screenshot", "data-key": proof.job_id, src: `/api/v1/vms/${encodeURIComponent(vm)}/screenshot?job=${proof.job_id}`, alt: t("screen"), onerror: missing });
-}
-
-/** The kinds of restore that any of a workload's points offers. */
-export function restoreTabs(vm, open, point, /** @type {Api.RecoveryPoint[]} */ points) {
-  const tab = (mode, text) => [text, mode === "files" ? address("files", { vm, point }) : address("restore", { vm, mode, point }), mode === open];
-  const all = { restore_vm: tab("", t("wholeVm")), instant_recovery: tab("instant", t("instantRecovery")), restore_disk: tab("disk", t("restoreDisk")), restore_files: tab("files", t("files")) };
-  return tabs(Object.keys(all).filter((name) => points.some((one) => offers(one, name))).map((name) => all[name]));
 }
 
 /** Beside each VM that has something to restore. */
@@ -274,12 +229,12 @@ export function unusualChange(/** @type {Api.UnusualChange} */ { excess_bytes: e
 export function failure(error) {
   if (error.differences?.length > 0) {
     const box = h("div", { role: "alert" }, error.message);
-    import("./differences.js").then(({ differenceList }) => fill(box, differenceList(error.differences, error.differenceCount)));
+    import("./differences.js").then(({ differenceList }) => fill(box, differenceList(error.differences, error.differenceCount))).then(() => box.scrollIntoView({ block: "nearest" }));
     return box;
   }
 
   const label = error.code === BAD_REQUEST && error.option && (controlLabel(error.option) ?? error.option);
-  const texts = label ? { what: t("invalidNumber", { label }) } : { what: error.message, next: error.hint, code: error.code };
+  const texts = label ? { what: t("invalidNumber", { label }), details: error.message } : { what: error.message, next: error.hint, code: error.code };
   return h("div", { role: "alert" }, problem({ level: "bad", ...texts, remedies: error.remedies }));
 }
 

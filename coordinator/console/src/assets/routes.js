@@ -2,7 +2,7 @@
 //
 // A page has `load(parameters)`, which gives its data, and `render(data, parameters)`, which gives its elements.
 // It is loaded again when one of its `topics` changes. `job(data, job)` takes in the news of a job, and says whether it matters.
-// With `section` it is in the navigation, for users with at least the `role`; with `unscoped`, not for those who are scoped to groups.
+// It is for users with at least the `role`; with `unscoped`, not for those who are scoped to groups. With `section` it is in the navigation.
 // With `anonymous` it is shown without a login. `help` is its part of the manual.
 
 import { query as toQuery } from "./api.js";
@@ -16,18 +16,18 @@ export const ROUTES = [
   { path: "vms", title: "vms", from: "vms", page: "vms", help: "reference/status#conditions", section: "protection" },
   { path: "vms/:vm", title: "vms", from: "vm", page: "vm", help: "guides/console#manage-recovery-points" },
   { path: "groups", title: "groups", from: "groups", page: "groups", help: "guides/groups", section: "protection" },
-  { path: "groups/new", title: "newGroup", from: "group-form", page: "groupForm", help: "guides/console#protect-vms" },
+  { path: "groups/new", title: "newGroup", from: "group-form", page: "groupForm", help: "guides/console#protect-vms", role: "admin" },
   { path: "groups/:group", title: "groups", from: "groups", page: "group", help: "guides/groups" },
-  { path: "groups/:group/edit", title: "groups", from: "group-form", page: "groupForm", help: "guides/groups#members" },
+  { path: "groups/:group/edit", title: "groups", from: "group-form", page: "groupForm", help: "guides/groups#members", role: "admin" },
   { path: "runs", title: "runs", from: "runs", page: "runs", help: "guides/console#check-last-night", section: "protection" },
   { path: "runs/:run", title: "runs", from: "runs", page: "run", help: "guides/console#check-last-night" },
   { path: "jobs", title: "jobs", from: "jobs", page: "jobs", help: "guides/console#watch-backups", section: "protection" },
   { path: "jobs/:job", title: "jobs", from: "job", page: "job", help: "operations/troubleshooting" },
-  { path: "restore", title: "restoreMany", from: "restore-many", page: "restoreMany", help: "guides/restore#many-vms", section: "protection", role: "restore-operator" },
+  { path: "restore", title: "restoreMany", from: "restore-many", page: "restoreMany", help: "guides/restore#many-vms", section: "protection", role: "restore-operator", unscoped: true },
   { path: "standbys", title: "standbys", from: "standbys", page: "standbys", help: "guides/standby", section: "protection", unscoped: true },
-  { path: "restore/:vm", title: "restore", from: "restore", page: "restore", help: "guides/console#restore" },
-  { path: "restore/:vm/:mode", title: "restore", from: "restore", page: "restore", help: "guides/console#restore" },
-  { path: "files/:vm", title: "files", from: "files", page: "files", help: "guides/console#files" },
+  { path: "restore/:vm", title: "restore", from: "restore", page: "restore", help: "guides/console#restore", role: "restore-operator" },
+  { path: "restore/:vm/:mode", title: "restore", from: "restore", page: "restore", help: "guides/console#restore", role: "restore-operator" },
+  { path: "files/:vm", title: "files", from: "files", page: "files", help: "guides/console#files", role: "restore-operator" },
 
   // Infrastructure
   { path: "hosts", title: "hosts", from: "hosts", page: "hosts", help: "operations/hosts", section: "infrastructure" },
@@ -35,7 +35,7 @@ export const ROUTES = [
   { path: "storage", title: "storage", from: "storage", page: "storage", help: "operations/storage", section: "infrastructure" },
   { path: "storage/:node", title: "storage", from: "storage-node", page: "storageNode", help: "operations/storage" },
   { path: "targets", title: "targets", from: "targets", page: "targets", help: "guides/offsite", section: "infrastructure", unscoped: true },
-  { path: "targets/:target", title: "targets", from: "targets", page: "target", help: "guides/offsite#copy-policies" },
+  { path: "targets/:target", title: "targets", from: "targets", page: "target", help: "guides/offsite#copy-policies", unscoped: true },
 
   // Monitoring
   { path: "alarms", title: "alarms", from: "alarms", page: "alarms", help: "reference/alarms", section: "monitoring" },
@@ -44,7 +44,7 @@ export const ROUTES = [
 
   // Access
   { path: "people", title: "people", from: "people", page: "people", help: "operations/users", section: "access", role: "admin" },
-  { path: "audit", title: "audit", from: "people", page: "audit", help: "operations/users#audit-log", section: "access", role: "auditor", unscoped: true },
+  { path: "audit", title: "audit", from: "people", page: "audit", help: "operations/users#audit-log", section: "access", role: "auditor" },
   { path: "settings", title: "settings", from: "settings", page: "settings", help: "operations/settings", section: "access", role: "admin" },
   { path: "setup", title: "setup", from: "setup", page: "setup", help: "guides/start-hyperv", section: "access", role: "admin" },
   { path: "setup/:link", title: "setup", from: "first-user", page: "firstUser", help: "operations/users#first-login", anonymous: true },
@@ -54,8 +54,8 @@ export const ROUTES = [
 const placeholders = (route) => route.path.split("/").filter((part) => part.startsWith(":")).map((part) => part.slice(1));
 
 /** The route that the address names, with the parameters of its page. */
-export function currentRoute() {
-  const [, path, search] = location.hash.match(/^#?\/?([^?]*)(.*)$/s);
+export function currentRoute(hash = location.hash) {
+  const [, path, search] = hash.match(/^#?\/?([^?]*)(.*)$/s);
   const parts = path.split("/").filter(Boolean).map(decodeURIComponent);
   const patternOf = (route) => route.path.split("/").filter(Boolean);
   const fits = (pattern) => pattern.length === parts.length && pattern.every((part, n) => part.startsWith(":") || part === parts[n]);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::http::{HeaderMap, header};
 use outrider_coordinator::access::scope::Scope;
+use outrider_coordinator::api::operator::access::user_view::effective_role;
 use outrider_process::secret::Secret;
 use outrider_proto::ids::GroupId;
 use outrider_settings::role::UserRole;
@@ -78,17 +79,15 @@ impl Caller {
         }
     }
 
-    /// A scoped caller is never an administrator, whatever the state says.
     fn new(
         name: String,
         role: UserRole,
         groups: &BTreeSet<GroupId>,
         session: Option<OpenSession>,
     ) -> Self {
-        let highest = if groups.is_empty() { UserRole::Admin } else { UserRole::RestoreOperator };
         Self {
             name,
-            role: role.min(highest),
+            role: effective_role(role, groups),
             scope: Scope(groups.clone()),
             session,
             has_certificate: false,

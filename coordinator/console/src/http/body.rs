@@ -16,7 +16,8 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> ApiResult<T> {
         ApiError::bad_request("the body is not Unicode text: send it with the encoding UTF-8")
     })?;
     let wrong_json = |error: Error| {
-        ApiError::bad_request(format!("the body is not the JSON that this call takes: {error}"))
+        let reason = in_plain_words(&error);
+        ApiError::bad_request(format!("the body is not the JSON that this call takes: {reason}"))
     };
 
     let mut json: Value = serde_json::from_str(&body).map_err(wrong_json)?;
@@ -27,8 +28,35 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> ApiResult<T> {
     read(json.clone()).or_else(|_| {
         invalid_key.take();
         texts_to_numbers(&mut json).map_err(|reason| ApiError::bad_request(reason).hint(""))?;
-        read(json).map_err(|error| wrong_json(error).option(invalid_key.take()))
+        read(json).map_err(|error| match invalid_key.take() {
+            key if key.is_empty() => wrong_json(error),
+            key => {
+                let message = format!("{key:?} has an {}", in_plain_words(&error));
+                ApiError::bad_request(message).option(key)
+            }
+        })
     })
+}
+
+/// The parser's message, without the names of Rust's types.
+fn in_plain_words(error: &Error) -> String {
+    let message = error.to_string();
+    let Some((found, expected)) = message.rsplit_once(", expected ") else { return message };
+
+    let up_to = |limit: u32| format!("a whole number from 0 to {limit}");
+    let expected = match expected {
+        "u8" => up_to(u8::MAX.into()),
+        "u16" => up_to(u16::MAX.into()),
+        "u32" => up_to(u32::MAX),
+        "u64" | "usize" => "a whole number that is not negative".to_owned(),
+        "i32" | "i64" => "a whole number".to_owned(),
+        "f32" | "f64" => "a number".to_owned(),
+        "a boolean" => "true or false".to_owned(),
+        "a sequence" => "a list".to_owned(),
+        "a map" => "an object".to_owned(),
+        other => other.to_owned(),
+    };
+    format!("{found}, expected {expected}")
 }
 
 /// Refuses a list in the place of an object. serde would take its items as the fields in their
@@ -134,6 +162,11 @@ mod tests {
         let refusal = parse::<GroupSettings>(br#"{"keep": {"last": 7, "daily": -1}}"#).unwrap_err();
 
         assert_eq!(refusal.clone().option("daily".to_owned()), refusal);
+        assert_eq!(
+            refusal.to_string(),
+            "\"daily\" has an invalid value: integer `-1`, expected a whole number from 0 to \
+             4294967295"
+        );
     }
 
     #[test]

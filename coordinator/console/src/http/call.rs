@@ -58,7 +58,9 @@ impl Call {
 
     /// Whether the body asks what would happen, and for no change.
     pub(super) fn is_dry_run(&self) -> bool {
-        super::body::parse(&self.body).is_ok_and(|body: serde_json::Value| body["dry_run"] == true)
+        let is_dry = |body: serde_json::Value| body["dry_run"] == true || body["plan"] == true;
+
+        super::body::parse(&self.body).is_ok_and(is_dry)
     }
 
     pub(super) fn query<T: DeserializeOwned>(&self) -> ApiResult<T> {

@@ -10,6 +10,7 @@ use outrider_raft::peers::PeerView;
 use outrider_state::State;
 use tonic::Status;
 
+use super::storage::layout_view::reported_state;
 use super::{OperatorService, alerts, count};
 use crate::access::actor::scope;
 use crate::api::proposal;
@@ -125,7 +126,7 @@ fn storage_nodes(leader: &Leader, state: &State, stale: bool) -> Vec<api::Storag
                 None if stale => "unknown".to_owned(),
                 None => state.storage.detached_state(&node.name).to_owned(),
                 Some(None) => "attached".to_owned(),
-                Some(Some(status)) => status.state.clone(),
+                Some(Some(status)) => reported_state(&state.storage, &node.name, status),
             },
             name: node.name,
             zone: node.zone,

@@ -1,7 +1,8 @@
 //! Storage nodes: their layout, their maintenance and their space.
 
 mod layout;
+mod layout_facts;
 mod layout_guard;
-mod layout_view;
+pub(super) mod layout_view;
 mod maintenance;
 mod usage;

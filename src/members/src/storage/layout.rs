@@ -70,6 +70,9 @@ pub(crate) struct Remove {
     /// Also when no other node has some of its data; recovery points are lost then
     #[arg(long, requires = "force")]
     lose_data: bool,
+    /// Also if the off-site copies to a target stop without this node
+    #[arg(long)]
+    reduce_protection: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -160,6 +163,12 @@ fn show_plan(planned: &api::StorageLayout, json: bool) {
 
 fn warn(layout: &api::StorageLayout) {
     layout.warnings.iter().for_each(output::note);
+    for target in &layout.stranded_targets {
+        output::note(target.warning());
+    }
+    if layout.needs_approval {
+        output::note("a second operator has to agree to this change");
+    }
 }
 
 pub(crate) async fn list(connection: &Connection, json: bool) -> CommandResult {
@@ -193,7 +202,12 @@ pub(crate) async fn drain(args: Drain, json: bool) -> CommandResult {
 
 pub(crate) async fn remove(args: Remove, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
-    let request = api::RemoveNodeRequest { force: args.force, lose_data: args.lose_data };
+    let request = api::RemoveNodeRequest {
+        force: args.force,
+        lose_data: args.lose_data,
+        reduce_protection: args.reduce_protection,
+        dry_run: false,
+    };
     let now = operator.call(api::layout_calls::remove().of(&args.node), &request).await?;
 
     follow(&operator, now, WaitArgs::default(), None, json).await
@@ -201,7 +215,7 @@ pub(crate) async fn remove(args: Remove, json: bool) -> CommandResult {
 
 pub(crate) async fn replace(args: Replace, json: bool) -> CommandResult {
     let operator = args.connection.open()?;
-    let request = api::ReplaceNodeRequest { new: args.new };
+    let request = api::ReplaceNodeRequest { new: args.new, dry_run: false };
     let now = operator.call(api::layout_calls::replace().of(&args.old), &request).await?;
 
     follow(&operator, now, args.wait, Some(&args.old), json).await

@@ -230,7 +230,7 @@ impl World {
                 self.order(async move |it| it.drain_node(&node, request).await).await
             }
             Command::Replace { node, by } => {
-                let request = api::ReplaceNodeRequest { new: by };
+                let request = api::ReplaceNodeRequest { new: by, dry_run: false };
                 self.order(async move |it| it.replace_node(&node, request).await).await
             }
             Command::AcceptEmpty { node } => self.accept_empty(node).await,
@@ -245,7 +245,12 @@ impl World {
                 self.apply_layout(0, 0).await
             }
             Command::RemoveNode { node, force, lose_data } => {
-                let request = api::RemoveNodeRequest { force, lose_data };
+                let request = api::RemoveNodeRequest {
+                    force,
+                    lose_data,
+                    reduce_protection: true,
+                    dry_run: false,
+                };
                 self.remove_node(node, request).await
             }
             Command::Recover => {

@@ -18,20 +18,20 @@ async fn list(call: Call, query: api::AuditQuery) -> ApiResult<JsonOrCsv<api::Au
     // Entries name their objects as text, so those of other users could reveal any VM.
     let scoped = call.caller.as_ref().filter(|caller| caller.scope.is_confined());
     let state = call.console.read(State::clone);
+    let search = query.search.to_lowercase();
     let before = |number| {
         let entries = state.audit.before(number);
         entries
             .filter(|(_, entry)| scoped.is_none_or(|caller| caller.name == entry.by))
             .map(audit_entry)
+            .filter(|entry| has_words(entry, &search))
     };
     Ok(match query.format {
         api::ListFormat::Csv => {
             JsonOrCsv::Csv(to_spreadsheet(before(u64::MAX).collect(), call.console.now_ms()))
         }
         api::ListFormat::Json => {
-            let search = query.search.to_lowercase();
-            let entries = before(query.before.unwrap_or(u64::MAX));
-            let mut found = entries.filter(|entry| has_words(entry, &search));
+            let mut found = before(query.before.unwrap_or(u64::MAX));
             let entries = found.by_ref().take(page_size(query.limit)).collect();
             JsonOrCsv::Json(api::AuditLog { entries, has_more: found.next().is_some() })
         }

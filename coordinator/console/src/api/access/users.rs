@@ -1,7 +1,7 @@
 //! Users and API tokens.
 
 use outrider_api as api;
-use outrider_coordinator::api::operator::access::users;
+use outrider_coordinator::api::operator::access::{user_view, users};
 use outrider_proto::time::DAY_MS;
 
 use crate::auth::caller::{TOKEN_PREFIX, digest, new_secret};
@@ -16,7 +16,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn list_users(call: Call) -> ApiResult<api::UserList> {
-    Ok(call.operator().list_users())
+    Ok(call.operator().list_users()?)
 }
 
 async fn add_user(call: Call, new: api::NewUser) -> ApiResult<api::UserAnswer> {
@@ -38,15 +38,7 @@ async fn list_tokens(call: Call) -> ApiResult<api::ApiTokenList> {
     let now = call.console.now_ms();
     let tokens = call.console.read(|state| {
         let valid = state.access.tokens.values().filter(|token| now < token.expires_ms);
-        let tokens = valid.map(|token| api::ApiToken {
-            name: token.name.clone(),
-            role: token.role,
-            created_unix_ms: token.created_ms,
-            created_by: token.created_by.clone(),
-            expires_unix_ms: token.expires_ms,
-            groups: users::group_names(state, &token.groups),
-        });
-        tokens.collect()
+        valid.map(|token| user_view::token_view(state, token)).collect()
     });
     Ok(api::ApiTokenList { tokens })
 }
@@ -67,5 +59,5 @@ async fn remove_token(
     request: api::RemoveAccessRequest,
 ) -> ApiResult<api::AccessWithdrawal> {
     let name = call.parameter("token");
-    Ok(users::remove_token(&call.console.leader, name, request.keep_tokens).await?)
+    Ok(users::remove_token(&call.console.leader, name, request).await?)
 }

@@ -14,6 +14,10 @@ async fn list(call: Call) -> ApiResult<api::HostList> {
     Ok(call.operator().list_hosts())
 }
 
+async fn show(call: Call) -> ApiResult<api::HostAnswer> {
+    Ok(call.operator().show_host(&call.parameter("host"))?)
+}
+
 async fn orphans(call: Call, query: api::OrphanQuery) -> ApiResult<api::OrphanList> {
     Ok(call.operator().list_orphans(query).await?)
 }

@@ -11,7 +11,7 @@ pub(crate) fn routes() -> Vec<Route> {
 }
 
 async fn show(call: Call) -> ApiResult<api::StorageLayout> {
-    Ok(call.operator().storage_layout())
+    Ok(call.operator().show_layout()?)
 }
 
 async fn plan(call: Call, request: api::ApplyLayoutRequest) -> ApiResult<api::StorageLayout> {

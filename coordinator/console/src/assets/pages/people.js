@@ -1,105 +1,51 @@
 // Users, API tokens, and who did what.
 
+import { checkedScope, editUser, newPassword, remove, resetCode, resetPassword, roleChoice, scopeChoice, scopeText, userPath } from "../access-forms.js";
 import { ask, query as toQuery } from "../api.js";
-import { confirm, dialog } from "../dialog.js";
-import { h } from "../dom.js";
+import { dialog } from "../dialog.js";
+import { fill, h } from "../dom.js";
 import { searchBox } from "../filters.js";
 import { instant } from "../format.js";
-import { LADDER, action, actor, badge, changedValues, copyable, field, me, option, pageTitle, prose, say, when } from "../parts.js";
+import { action, actor, badge, changedValues, copyable, failure, field, me, pageTitle, prose, when } from "../parts.js";
 import { address, definePage, frame } from "../routes.js";
 import { table } from "../table.js";
+/** @import { Column } from "../table.js" */
 import { t, word } from "../texts.js";
 import "../texts/people.js";
 
-function roles(chosen, onchange) {
-  return h("select", { "aria-label": t("role"), onchange }, LADDER.map((role) => h("option", { value: role, selected: role === chosen }, word("role", role))));
-}
+/** A longer list has a box that filters it. */
+const MAX_UNFILTERED = 8;
 
 /** A form whose answer loads the page again. */
 function form(title, fields, submit) {
+  const button = h("button", { type: "submit" }, title);
+  const refused = h("div");
   const send = async (event) => {
     event.preventDefault();
-    const target = event.currentTarget;
+    button.disabled = true;
     try {
       await submit();
-      target.reset();
-      frame.reload(true);
+      await frame.reload(true);
     } catch (error) {
-      say(error);
+      fill(refused, failure(error));
     }
+    button.disabled = false;
   };
-  return h("form", { class: "inline", onsubmit: send }, fields, h("button", { type: "submit" }, title));
+  return h("form", { onsubmit: send }, h("div", { class: "inline" }, fields, button), refused);
 }
 
-/** Removes a user or a token. What it has created ends with it, unless the person takes that over. */
-async function remove(/** @type {`/users/${string}` | `/tokens/${string}`} */ path, title, text) {
-  const keep = h("input", { type: "checkbox", name: "keep_tokens" });
-  const submit = () => ask("DELETE", path, { keep_tokens: keep.checked });
-  const ended = await confirm({ title, text, content: option(keep, t("people.keepTokens")), yes: t("remove"), submit });
-  if (ended) report(ended);
+/** The columns that users and tokens share. @returns {Column<Api.User | Api.ApiToken>[]} */
+function accessColumns() {
+  return [
+    { title: t("name"), main: true, sort: (one) => one.name, cell: (one) => h("span", { class: "name" }, one.name) },
+    { title: t("role"), sort: (one) => one.role, cell: (one) => h("span", { title: word("role", one.role) }, one.role) },
+    { title: t("groups"), text: true, cell: scopeText },
+  ];
 }
 
-/** Shows the page as it is now, and what has ended with somebody's access. */
-async function report(/** @type {Api.AccessWithdrawal} */ withdrawal) {
-  await frame.reload(true);
-  const tokens = [...(withdrawal?.ended_tokens ?? []), ...(withdrawal?.ended_join_tokens ?? [])];
-  const notices = [tokens.length > 0 && t("people.endedTokens", { tokens: tokens.join(", ") }), withdrawal?.not_durable && t("people.notDurable", { why: withdrawal.not_durable })];
-  if (notices.some(Boolean)) say(notices.filter(Boolean).join(" "));
-}
-
-/** Asks first, because an arrow key is enough to change the list. */
-async function changeRole(/** @type {Api.User} */ user, /** @type {HTMLSelectElement} */ list) {
-  const role = list.value;
-  const keep = h("input", { type: "checkbox", name: "keep_tokens" });
-  const submit = () => ask("PATCH", userPath(user), { role, keep_tokens: keep.checked });
-  const title = t("people.roleOf", { name: user.name, role: word("role", role) });
-  const answer = await dialog({ title, content: user.role === "admin" && option(keep, t("people.keepTokens")), yes: t("save"), submit });
-  if (answer) await report(answer.withdrawal);
-  else list.value = user.role;
-}
-
-function userPath(user) {
-  return /** @type {const} */ (`/users/${encodeURIComponent(user.name)}`);
-}
-
-/** For a lost phone. */
-async function resetCode(/** @type {Api.User} */ user) {
-  if (!(await confirm({ title: t("resetCodeOf", { name: user.name }), text: t("resetCodeNote"), yes: t("resetCode") }))) return;
-  await ask("PATCH", userPath(user), { second_factor: false });
-  frame.reload(true);
-}
-
-async function resetPassword(/** @type {Api.User} */ user) {
-  const password = h("input", { name: "new-password", type: "password", required: true, minlength: 10, autocomplete: "new-password" });
-  const submit = () => ask("PATCH", userPath(user), { password: password.value });
-  return dialog({ title: t("people.passwordOf", { name: user.name }), text: t("people.passwordNote"), content: field(t("password"), password), yes: t("save"), submit });
-}
-
-/** Some groups, or null for all. Having none ticked never means all. */
-function scopeChoice(/** @type {Api.Group[]} */ groups, /** @type {string[]} */ chosen) {
-  const all = h("input", { type: "checkbox", name: "all_groups", checked: chosen.length === 0 });
-  const boxes = groups.map((group) => h("input", { type: "checkbox", name: "group", value: group.group_id, checked: chosen.includes(group.name) }));
-  for (const box of boxes) box.addEventListener("click", () => (all.checked = false));
-  all.addEventListener("click", () => boxes.forEach((box) => (box.checked = false)));
-
-  const read = () => {
-    const ticked = boxes.filter((box) => box.checked).map((box) => box.value);
-    if (ticked.length === 0 && !all.checked) throw new Error(t("people.chooseGroups"));
-    return all.checked ? null : ticked;
-  };
-  const element = h("fieldset", null, h("legend", null, t("groups")), option(all, t("allGroups")), boxes.map((box, place) => option(box, groups[place].name)));
-  return { element, read };
-}
-
-/** Asks to which groups the role of a user is scoped. */
-async function confine(/** @type {Api.User} */ user, /** @type {Api.Group[]} */ groups) {
-  const scope = scopeChoice(groups, user.groups);
-  const submit = () => {
-    const ticked = scope.read();
-    return ask("PATCH", userPath(user), { groups: ticked, all_groups: ticked === null });
-  };
-  const answer = await dialog({ title: t("groupsOf", { name: user.name }), text: t("groupsNote"), content: scope.element, yes: t("save"), submit });
-  if (answer) await report(answer.withdrawal);
+function accessTable(label, columns, rows) {
+  const search = rows.length > MAX_UNFILTERED && ((one) => `${one.name} ${one.role} ${scopeText(one)}`);
+  return table([...accessColumns(), ...columns], rows, { label, key: (one) => one.name, search });
 }
 
 function loginOf(/** @type {Api.User} */ user) {
@@ -107,72 +53,83 @@ function loginOf(/** @type {Api.User} */ user) {
   return user.second_factor ? t("passwordAndCode") : t("passwordOnly");
 }
 
+function userButtons(/** @type {Api.User} */ { name, provider, second_factor: hasFactor }) {
+  const isOther = name !== me.name;
+  return h(
+    "span",
+    { class: "buttons wrapping" },
+    // A directory decides about both the role and the groups.
+    !provider.startsWith("ldap:") && action(t("edit"), () => editUser(name)),
+    isOther && !provider && action(t("people.resetPassword"), () => resetPassword(name), { done: t("people.passwordSet") }),
+    isOther && hasFactor && action(t("resetCode"), () => resetCode(name)),
+    isOther && action(t("remove"), () => remove(userPath(name), name, t("removeUserNote", { name }))),
+  );
+}
+
+function userTable(/** @type {Api.User[]} */ users) {
+  /** @type {Column<Api.User>[]} */
+  const columns = [
+    { title: t("logsInBy"), text: true, cell: loginOf },
+    { title: t("sessions"), number: true, cell: (user) => user.sessions },
+    { title: t("created"), text: true, cell: (user) => [when(user.created_unix_ms), " · ", user.created_by] },
+    { title: "", cell: userButtons },
+  ];
+  return accessTable(t("users"), columns, users);
+}
+
+function tokenTable(/** @type {Api.ApiToken[]} */ tokens) {
+  const removal = ({ name }) => remove(`/tokens/${encodeURIComponent(name)}`, name, t("removeTokenNote", { name }));
+  /** @type {Column<Api.ApiToken>[]} */
+  const columns = [
+    { title: t("expires"), cell: (token) => when(token.expires_unix_ms) },
+    { title: t("by"), text: true, cell: (token) => token.created_by },
+    { title: "", cell: (token) => action(t("remove"), () => removal(token)) },
+  ];
+  return tokens.length > 0 ? accessTable(t("tokens"), columns, tokens) : h("p", { class: "quiet" }, t("noTokens"));
+}
+
+const nameInput = (name) => h("input", { name, required: true, maxlength: 100, autocomplete: "off" });
+
+function newUser(/** @type {Api.Group[]} */ groups) {
+  const name = nameInput("user");
+  const password = newPassword("password");
+  const role = roleChoice("viewer");
+  const scope = scopeChoice(groups, []);
+
+  const fields = [field(t("name"), name), field(t("password"), password), role.element, groups.length > 0 && scope.element];
+  const read = () => ({ name: name.value, password: password.value, role: role.read(), groups: checkedScope(scope.read()) });
+  return form(t("addUser"), fields, () => ask("POST", "/users", read()));
+}
+
+function newToken(/** @type {Api.Group[]} */ groups) {
+  const name = nameInput("token");
+  const role = roleChoice("viewer", "token_role");
+  const days = h("input", { name: "valid_days", type: "number", min: 1, max: 366, value: 90, required: true });
+  const scope = scopeChoice(groups, []);
+
+  const fields = [field(t("name"), name), role.element, field(t("validDays"), days), groups.length > 0 && scope.element];
+  return form(t("addToken"), fields, async () => {
+    const access = { role: role.read(), groups: checkedScope(scope.read()) ?? [] };
+    const made = await ask("POST", "/tokens", { name: name.value, valid_days: Number(days.value), ...access });
+    await dialog({ title: made.name, text: t("tokenOnce"), content: copyable(made.token) });
+  });
+}
+
 export const people = definePage("people", {
-  topics: ["people"],
+  topics: ["people", "groups"],
   async load() {
     const parts = await Promise.all([ask("GET", "/users"), ask("GET", "/tokens"), ask("GET", "/groups")]);
     return Object.assign({}, ...parts);
   },
-  render({ users, tokens, groups }) {
-    const name = h("input", { name: "user", required: true, maxlength: 100, autocomplete: "off" });
-    const password = h("input", { name: "password", type: "password", required: true, minlength: 10, autocomplete: "new-password" });
-    const role = roles("viewer");
-    const token = h("input", { required: true, maxlength: 100, autocomplete: "off" });
-    const tokenRole = roles("viewer");
-    const days = h("input", { type: "number", min: 1, max: 366, value: 90, required: true });
-    const scope = scopeChoice(groups, []);
-    const show = async () => {
-      const made = await ask("POST", "/tokens", { name: token.value, role: tokenRole.value, valid_days: Number(days.value) });
-      await dialog({ title: token.value, text: t("tokenOnce"), content: copyable(made.token) });
-    };
-    return [
-      pageTitle(t("people")),
-      h("h2", null, t("users")),
-      table(
-        [
-          { title: t("name"), main: true, sort: (user) => user.name, cell: (user) => h("span", { class: "name" }, user.name) },
-          { title: t("role"), cell: (user) => (user.provider ? word("role", user.role) : roles(user.role, (event) => changeRole(user, event.target))) },
-          { title: t("groups"), text: true, cell: (user) => user.groups.join(", ") || t("allGroups") },
-          { title: t("logsInBy"), cell: loginOf },
-          { title: t("sessions"), number: true, cell: (user) => user.sessions },
-          { title: t("created"), cell: (user) => when(user.created_unix_ms) },
-          { title: t("by"), cell: (user) => user.created_by },
-          {
-            title: "",
-            cell: (user) =>
-              h(
-                "span",
-                { class: "buttons" },
-                (user.groups.length > 0 || (user.role !== "admin" && groups.length > 0)) && action(t("groups"), () => confine(user, groups)),
-                !user.provider && user.name !== me.name && action(t("people.resetPassword"), () => resetPassword(user), { done: t("people.passwordSet") }),
-                user.second_factor && user.name !== me.name && action(t("resetCode"), () => resetCode(user)),
-                user.name !== me.name && action(t("remove"), () => remove(userPath(user), t("removeUser", { name: user.name }), t("removeUserNote", { name: user.name }))),
-              ),
-          },
-        ],
-        users,
-        { label: t("users"), key: (user) => user.name },
-      ),
-      form(t("addUser"), [field(t("name"), name), field(t("password"), password), field(t("role"), role), groups.length > 0 && scope.element], () =>
-        ask("POST", "/users", { name: name.value, password: password.value, role: role.value, groups: scope.read() }),
-      ),
-      h("h2", null, t("tokens")),
-      tokens.length === 0 && h("p", { class: "quiet" }, t("noTokens")),
-      tokens.length > 0 &&
-        table(
-          [
-            { title: t("name"), main: true, cell: (one) => h("span", { class: "name" }, one.name) },
-            { title: t("role"), cell: (one) => one.role },
-            { title: t("expires"), cell: (one) => when(one.expires_unix_ms) },
-            { title: t("by"), cell: (one) => one.created_by },
-            { title: "", cell: (one) => action(t("remove"), () => remove(`/tokens/${encodeURIComponent(one.name)}`, t("removeUser", { name: one.name }), t("removeTokenNote", { name: one.name }))) },
-          ],
-          tokens,
-          { label: t("tokens"), key: (one) => one.name },
-        ),
-      form(t("addToken"), [field(t("name"), token), field(t("role"), tokenRole), field(t("validDays"), days)], show),
-    ];
-  },
+  render: ({ users, tokens, groups }) => [
+    pageTitle(t("people")),
+    h("h2", null, t("users")),
+    userTable(users),
+    newUser(groups),
+    h("h2", null, t("tokens")),
+    tokenTable(tokens),
+    newToken(groups),
+  ],
 });
 
 export const audit = definePage("audit", {
@@ -182,7 +139,7 @@ export const audit = definePage("audit", {
     const { search } = parameters;
     const last = entries.at(-1)?.number;
     return [
-      pageTitle(t("audit"), h("a", { class: "button", href: "/api/v1/audit?format=csv", download: "" }, "CSV")),
+      pageTitle(t("audit"), h("a", { class: "button", href: `/api/v1/audit${toQuery({ format: "csv", search })}`, download: "" }, "CSV")),
       h("form", { class: "filters", role: "search", onsubmit: (event) => event.preventDefault() }, searchBox(parameters, t("searchAudit"))),
       entries.length === 0 && h("p", { class: "quiet" }, search ? t("noRows") : t("noEntries")),
       entries.length > 0 &&

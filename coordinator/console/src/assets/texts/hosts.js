@@ -30,6 +30,7 @@ addTexts({
   "hosts.usual": ["as for all hosts", "wie für alle Hosts", "与所有主机相同"],
   "hosts.backupRate": ["backups {bytes}/s", "Sicherungen {bytes}/s", "备份 {bytes}/s"],
   "hosts.restoreRate": ["restores {bytes}/s", "Wiederherstellungen {bytes}/s", "恢复 {bytes}/s"],
+  "hosts.jobsWaiting": ["{jobs}, {waiting} waiting", "{jobs}, {waiting} {waiting|wartet|warten}", "{jobs}，{waiting} 个等待中"],
   "hosts.jobCount": ["{n} {n|job|jobs} at a time", "{n} {n|Auftrag|Aufträge} gleichzeitig", "同时 {n} 个作业"],
   "hosts.takeOut": ["Take out of service", "Außer Betrieb nehmen", "停用"],
   "hosts.takeOutText": ["Drain the host first, then remove it. The recovery points of its VMs stay.", "Leeren Sie den Host zuerst und entfernen Sie ihn dann. Die Wiederherstellungspunkte seiner VMs bleiben.", "先排空主机，再将其移除。其虚拟机的恢复点会保留。"],
@@ -47,4 +48,15 @@ addTexts({
   "hosts.goneText": ["Removes it without a drain. Outrider's checkpoints may remain there.", "Entfernt ihn ohne Leeren. Prüfpunkte von Outrider können dort zurückbleiben.", "不经排空直接移除。Outrider 的检查点可能残留在该机器上。"],
   "hosts.replace": ["Replace", "Ersetzen", "替换"],
   "hosts.replaceText": ["Let a new or reinstalled machine join under this name.", "Einen neuen oder neu installierten Rechner unter diesem Namen beitreten lassen.", "让新机器或重装的机器以此名称加入。"],
+  "hosts.different": ["differs; 0 removes it", "verschieden; 0 entfernt sie", "各不相同；0 表示取消"],
+  "hosts.noWorkloads": [
+    "No workload is on this host.",
+    "Auf diesem Host ist kein Workload.",
+    "此主机上没有工作负载。",
+  ],
+  "hosts.workloadsStay": [
+    "{n} {n|workload is|workloads are} on this host, and will not be backed up there:",
+    "{n} {n|Workload ist|Workloads sind} auf diesem Host und {n|wird|werden} dort nicht mehr gesichert:",
+    "此主机上有 {n} 个工作负载，将不再在此备份：",
+  ],
 });

@@ -4,6 +4,7 @@ import { addTexts } from "../texts.js";
 
 addTexts({
   onCommandLine: ["the command-line option", "die Befehlszeilenoption", "命令行选项"],
+  unticked: ["unticked", "ohne Haken", "（不勾选）"],
   invalidNumber: [
     "“{label}” does not take this number.",
     "„{label}“ nimmt diese Zahl nicht an.",

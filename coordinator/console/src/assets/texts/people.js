@@ -4,8 +4,7 @@ import { addTexts } from "../texts.js";
 
 addTexts({
   allGroups: ["all groups", "alle Gruppen", "所有组"],
-  groupsOf: ["Groups of {name}", "Gruppen von {name}", "{name} 的组"],
-  groupsNote: ["The user sees and changes only the virtual machines of these groups.", "Die Person sieht und ändert nur die virtuellen Maschinen dieser Gruppen.", "此用户只能查看和更改这些组的虚拟机。"],
+  groupsNote: ["The user sees and changes only the virtual machines of the ticked groups.", "Die Person sieht und ändert nur die virtuellen Maschinen der angehakten Gruppen.", "此用户只能查看和更改所勾选组的虚拟机。"],
   logsInBy: ["Logs in with", "Anmeldung mit", "登录方式"],
   passwordOnly: ["password", "Passwort", "密码"],
   passwordAndCode: ["password and code", "Passwort und Code", "密码和验证码"],
@@ -41,7 +40,6 @@ addTexts({
   older: ["Older", "Ältere", "更早"],
   noTokens: ["No API token yet.", "Noch kein API-Token.", "还没有 API 令牌。"],
   "people.chooseGroups": ["Choose at least one group, or all groups.", "Wählen Sie mindestens eine Gruppe oder alle Gruppen.", "请至少选择一个组，或选择所有组。"],
-  "people.roleOf": ["Give {name} the role {role}?", "{name} die Rolle {role} geben?", "授予 {name} {role} 角色？"],
   "people.keepTokens": ["Take over the tokens that it has created; otherwise they end", "Die damit erstellten Token übernehmen; sonst enden sie", "接管其创建的令牌；否则这些令牌将失效"],
   "people.endedTokens": ["These tokens have ended: {tokens}.", "Diese Token sind beendet: {tokens}.", "以下令牌已失效：{tokens}。"],
   "people.notDurable": ["The change is in effect, but no state backup contains it yet: {why}", "Die Änderung gilt, ist aber noch in keiner Zustandssicherung: {why}", "更改已生效，但尚未包含在任何状态备份中：{why}"],
@@ -49,4 +47,31 @@ addTexts({
   "people.passwordOf": ["New password for {name}", "Neues Passwort für {name}", "{name} 的新密码"],
   "people.passwordNote": ["All sessions of this user end.", "Alle Sitzungen dieses Benutzers enden.", "此用户的所有会话都将结束。"],
   "people.passwordSet": ["The password is changed.", "Das Passwort ist geändert.", "密码已更改。"],
+  "people.accessOf": ["Access of {name}", "Zugriff von {name}", "{name} 的访问权限"],
+  "people.becomes": [
+    "{name} will be {role} for {groups}.",
+    "{name} wird {role} für {groups}.",
+    "{name} 将成为 {groups} 的 {role}。",
+  ],
+  "people.ownAccess": [
+    "This is your own user. Only another administrator can undo it.",
+    "Das ist Ihr eigener Benutzer. Nur ein anderer Administrator kann es rückgängig machen.",
+    "这是您自己的用户。只有其他管理员才能撤销此更改。",
+  ],
+  "people.endingTokens": [
+    "These tokens will end: {tokens}.",
+    "Diese Token werden beendet: {tokens}.",
+    "以下令牌将失效：{tokens}。",
+  ],
+  "people.deletedGroup": ["a deleted group", "eine gelöschte Gruppe", "已删除的组"],
+  "people.deletedGroupNote": [
+    "A group of {name} was deleted. The user sees only the groups that are ticked.",
+    "Eine Gruppe von {name} wurde gelöscht. Die Person sieht nur die angehakten Gruppen.",
+    "{name} 的一个组已被删除。此用户只能看到所勾选的组。",
+  ],
+  "people.gone": [
+    "The user {name} no longer exists.",
+    "Den Benutzer {name} gibt es nicht mehr.",
+    "用户 {name} 已不存在。",
+  ],
 });

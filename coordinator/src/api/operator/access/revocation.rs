@@ -15,7 +15,7 @@ use tonic::Status;
 use super::withdrawals::AccessChange;
 use crate::api::guard::CallerCertificate;
 use crate::api::operator::{OperatorService, no_keys};
-use crate::api::refused;
+use crate::api::{facts, refused};
 
 impl OperatorService {
     pub async fn revoke(
@@ -85,6 +85,13 @@ impl OperatorService {
         if let Outcome::Refused(refusal) = state.apply(Command { at_ms, change: change.clone() }) {
             return Err(refused(&refusal));
         }
+
+        let consequences = consequences(&state, &host);
+        facts::decide(|facts| {
+            let effect = serde_json::json!({ "since_unix_ms": since_ms, "vms": consequences.vms });
+            facts.topic(&format!("distrust host {host}")).add(&host, &host, &effect);
+        })?;
+
         if !plan {
             self.propose(change).await?;
             self.leader.forget_host(&host).await;
@@ -95,7 +102,7 @@ impl OperatorService {
             plan,
             host: name.to_owned(),
             since_unix_ms: since_ms,
-            consequences: consequences(&state, &host),
+            consequences,
         })
     }
 }

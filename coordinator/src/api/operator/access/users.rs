@@ -12,10 +12,13 @@ use outrider_state::access::users::{
     ExternalSubject, User, UserChange, UserDirectory, UserRefusal,
 };
 use outrider_state::{Change, Outcome, Refusal, State};
+use serde_json::json;
 use tonic::Status;
 
-use super::withdrawals::AccessChange;
+use super::user_view::{state_user, user_facts, view};
+use super::withdrawals::{AccessChange, DependentTokens};
 use crate::access::{actor, passwords};
+use crate::api::facts;
 use crate::api::operator::{OperatorService, group_named};
 use crate::leader::Leader;
 
@@ -24,13 +27,14 @@ const SETUP_LINK_VALID_MS: u64 = 3_600_000;
 
 impl OperatorService {
     /// All users, ordered by name.
-    pub fn list_users(&self) -> api::UserList {
+    pub fn list_users(&self) -> Result<api::UserList, Status> {
         let now_ms = self.leader.now().unix_ms;
-        let users = self.read(|state| {
+        let users: Vec<_> = self.read(|state| {
             state.access.users.iter().map(|(name, user)| view(state, name, user, now_ms)).collect()
         });
 
-        api::UserList { users }
+        facts::decide(|facts| users.iter().for_each(|user| state_user(facts, user)))?;
+        Ok(api::UserList { users })
     }
 
     pub async fn add_user(&self, request: api::NewUser) -> Result<api::UserAnswer, Status> {
@@ -54,34 +58,28 @@ impl OperatorService {
         request: api::RemoveUserRequest,
     ) -> Result<api::AccessWithdrawal, Status> {
         let removal = UserChange::RemoveUser { name: name.to_owned() };
-        let force = request.force && self.caller.certificate.is_some();
+        let options = ChangeOptions {
+            keep_tokens: request.keep_tokens,
+            force: request.force && self.caller.certificate.is_some(),
+            dry_run: request.dry_run,
+        };
 
-        apply(&self.leader, name, vec![removal], request.keep_tokens, force).await
+        Ok(apply(&self.leader, name, vec![removal], options).await?.withdrawal)
     }
 }
 
-fn view(state: &State, name: &str, user: &User, now: u64) -> api::User {
-    let sessions = state.access.sessions.values();
-    let open = sessions.filter(|session| session.user == name && now < session.expires_ms).count();
-    api::User {
-        name: name.to_owned(),
-        role: user.role.to_string(),
-        created_unix_ms: user.created_ms,
-        created_by: user.created_by.clone(),
-        password_unix_ms: user.password_ms,
-        sessions: u32::try_from(open).unwrap_or(u32::MAX),
-        second_factor: user.second_factor.is_some(),
-        groups: group_names(state, &user.groups),
-        provider: user.subject.as_ref().map(|who| who.issuer.clone()).unwrap_or_default(),
-    }
+#[derive(Debug, Clone, Copy, Default)]
+struct ChangeOptions {
+    keep_tokens: bool,
+    /// Also if no administrator remains.
+    force: bool,
+    dry_run: bool,
 }
 
-/// Names of groups. A group that was deleted has only its id.
-pub fn group_names(state: &State, groups: &BTreeSet<GroupId>) -> Vec<String> {
-    let name = |id: &GroupId| {
-        state.groups.get(id).map_or_else(|| id.to_string(), |group| group.name.clone())
-    };
-    groups.iter().map(name).collect()
+struct ChangedUser {
+    /// `None`: removed.
+    user: Option<api::User>,
+    withdrawal: api::AccessWithdrawal,
 }
 
 /// The groups to which a user or token of this role is to be scoped.
@@ -112,13 +110,8 @@ async fn add(leader: &Leader, new: api::NewUser) -> Result<api::User, Status> {
     let by = actor::name();
 
     let change = AccessChange::begin(leader).await;
-    let mut names = change.state.access.users.keys();
-    if let Some(namesake) = names.find(|other| other.to_lowercase() == name.to_lowercase())
-        && *namesake != name
-    {
-        return Err(crate::api::refused(&Refusal::Users(UserRefusal::UserExists(
-            namesake.clone(),
-        ))));
+    if let Some(namesake) = namesake(change.state.access.users.keys(), &name) {
+        return Err(refused(UserRefusal::UserExists(namesake)));
     }
 
     change
@@ -127,12 +120,23 @@ async fn add(leader: &Leader, new: api::NewUser) -> Result<api::User, Status> {
     one(leader, &name)
 }
 
+/// The name that differs from `name` only in its letter case.
+fn namesake<'n>(mut names: impl Iterator<Item = &'n String>, name: &str) -> Option<String> {
+    let lower_case = name.to_lowercase();
+
+    names.find(|other| *other != name && other.to_lowercase() == lower_case).cloned()
+}
+
+fn refused(refusal: UserRefusal) -> Status {
+    crate::api::refused(&Refusal::Users(refusal))
+}
+
 /// Replaces the link that creates the first user. Returns when it expires, Unix milliseconds.
 pub async fn create_setup_link(leader: &Leader, digest: String) -> Result<u64, Status> {
     crate::api::leading(leader).await?;
     // `outrider up` asks at each start, which must not fill the audit log with refusals.
     if leader.member().replica().read(|state| !state.access.users.is_empty()) {
-        return Err(crate::api::refused(&Refusal::Users(UserRefusal::HasUsers)));
+        return Err(refused(UserRefusal::HasUsers));
     }
     let expires_ms = leader.now().unix_ms + SETUP_LINK_VALID_MS;
     propose(leader, UserChange::CreateSetupLink { digest, valid_ms: SETUP_LINK_VALID_MS }).await?;
@@ -150,7 +154,7 @@ pub async fn add_first(
     // Callers without the link must cause neither a password hash nor an entry in the log.
     let now_ms = leader.now().unix_ms;
     let checked = leader.member().replica().read(|s| s.access.check_setup_link(&digest, now_ms));
-    checked.map_err(|refusal| crate::api::refused(&Refusal::Users(refusal)))?;
+    checked.map_err(refused)?;
     let (name, password) = (valid_name(name)?, passwords::hash(password).await?);
     propose(leader, UserChange::AddFirstUser { digest, name, password }).await
 }
@@ -176,10 +180,17 @@ pub async fn change(
 
     let group_names = request.groups.unwrap_or_default();
     let removes_factor = request.second_factor == Some(false);
-    let new_role = if request.role.is_empty() { None } else { Some(role(&request.role)?) };
+    let sets_scope = request.all_groups || !group_names.is_empty();
+    let new_role = if !request.role.is_empty() {
+        Some(role(&request.role)?)
+    } else if sets_scope && leader.member().replica().read(|state| is_capped(state, name)) {
+        // The user keeps the role that was in effect, and does not become an administrator.
+        Some(UserRole::RestoreOperator)
+    } else {
+        None
+    };
     let subject = |state: &State| state.access.users.get(name)?.subject.clone();
     let changes = new_role.is_some() || !request.password.is_empty();
-    let sets_scope = request.all_groups || !group_names.is_empty();
     if request.all_groups && !group_names.is_empty() {
         return Err(Status::invalid_argument("name some groups or all of them, not both"));
     }
@@ -224,13 +235,24 @@ pub async fn change(
         steps.push(UserChange::SetSecondFactor { user: name.to_owned(), sealed: None, used: 0 });
     }
 
-    let withdrawal = apply(leader, name, steps, request.keep_tokens, request.force).await?;
-    Ok(api::UserAnswer { user: one(leader, name)?, withdrawal: Some(withdrawal) })
+    let api::UserChanges { keep_tokens, force, dry_run, .. } = request;
+    let changed = apply(leader, name, steps, ChangeOptions { keep_tokens, force, dry_run }).await?;
+    let user = changed.user.ok_or_else(|| refused(UserRefusal::UnknownUser(name.to_owned())))?;
+    Ok(api::UserAnswer { user, withdrawal: Some(changed.withdrawal) })
+}
+
+/// Whether a local user is stored as an administrator with a scope, as releases before 0.7.0 allowed.
+fn is_capped(state: &State, name: &str) -> bool {
+    let user = state.access.users.get(name).filter(|user| user.subject.is_none());
+
+    user.is_some_and(|user| user.role == UserRole::Admin && !user.groups.is_empty())
 }
 
 /// Gives a user the role that the identity provider has sent, and ends the tokens that allow more.
 pub async fn follow_provider(leader: &Leader, name: &str, login: UserChange) -> Result<(), Status> {
-    apply(leader, name, vec![login], false, true).await.map(drop)
+    let options = ChangeOptions { force: true, ..ChangeOptions::default() };
+
+    apply(leader, name, vec![login], options).await.map(drop)
 }
 
 /// Changes or removes the user `name`, together with the tokens that depend on what the user loses.
@@ -238,20 +260,27 @@ async fn apply(
     leader: &Leader,
     name: &str,
     steps: Vec<UserChange>,
-    keep_tokens: bool,
-    force: bool,
-) -> Result<api::AccessWithdrawal, Status> {
+    ChangeOptions { keep_tokens, force, dry_run }: ChangeOptions,
+) -> Result<ChangedUser, Status> {
     let mut change = AccessChange::begin(leader).await;
+    let now_ms = leader.now().unix_ms;
     let before = &change.state.access;
     let mut after = before.clone();
 
     for step in &steps {
         check_authority(leader, step)?;
-        if let Err(refusal) = after.change(step.clone(), leader.now().unix_ms) {
+        if let Err(refusal) = after.change(step.clone(), now_ms) {
             // It is proposed all the same, so that the audit log has it.
-            change.change_users(step.clone()).await?;
-            return Err(crate::api::refused(&Refusal::Users(refusal)));
+            if !dry_run {
+                change.change_users(step.clone()).await?;
+            }
+            return Err(refused(refusal));
         }
+    }
+    if after.users.len() > before.users.len()
+        && let Some(namesake) = namesake(before.users.keys(), name)
+    {
+        return Err(refused(UserRefusal::NameHeld(namesake)));
     }
     check_administrators(before, &after, name, &actor::name(), force)?;
 
@@ -261,6 +290,7 @@ async fn apply(
             !new.is_administrator() && (new.role != old.role || new.groups != old.groups)
         })
     });
+    let mut tokens = DependentTokens::default();
     if loses_rights {
         if keep_tokens && before.person_behind(&actor::name()) == name {
             return Err(Status::failed_precondition(
@@ -268,14 +298,46 @@ async fn apply(
             ));
         }
 
-        let tokens = change.tokens_of_person(name, |token| user.is_some_and(|it| it.covers(token)));
-        change.end(tokens, keep_tokens).await?;
+        tokens = change.tokens_of_person(name, |token| user.is_some_and(|it| it.covers(token)));
     }
 
+    let stored = before.users.get(name).map(|user| view(&change.state, name, user, now_ms));
+    facts::decide(|facts| {
+        let topic = facts.topic(&topic_of(name, &steps, keep_tokens));
+        tokens.state(topic);
+
+        if let Some(stored) = &stored {
+            topic.add("user", name, &user_facts(stored));
+            // A dry run must confirm only its own request, whereas a form confirms any.
+            if !dry_run {
+                state_user(facts, stored);
+            }
+        }
+    })?;
+    if dry_run {
+        let user = user.map(|user| view(&change.state, name, user, now_ms));
+        return Ok(ChangedUser { user, withdrawal: tokens.preview(keep_tokens) });
+    }
+
+    change.end(tokens, keep_tokens).await?;
     for step in steps {
         change.change_users(step).await?;
     }
-    Ok(change.make_final().await)
+
+    let user = one(leader, name).ok();
+    Ok(ChangedUser { user, withdrawal: change.make_final().await })
+}
+
+/// Tells the requests for one user apart, without their secrets.
+fn topic_of(name: &str, steps: &[UserChange], keep_tokens: bool) -> String {
+    let steps = steps.iter().map(|step| match step {
+        UserChange::ChangeUser { role, password, .. } => format!("{role:?} {}", password.is_some()),
+        UserChange::SetScope { groups, .. } => format!("{groups:?}"),
+        UserChange::RemoveUser { .. } => "removal".to_owned(),
+        _ => "login".to_owned(),
+    });
+
+    format!("change of user {name}: {:?} {keep_tokens}", Vec::from_iter(steps))
 }
 
 /// Refuses a change of the user `name` that makes a scoped administrator, or leaves no administrator.
@@ -329,6 +391,12 @@ pub async fn add_token(
         return Err(status(&error_code::ROLE_TOO_LOW, format!("{caller} has just lost access")));
     }
 
+    let now_ms = leader.now().unix_ms;
+    let valid_tokens = directory.tokens.values().filter(|token| now_ms < token.expires_ms);
+    if let Some(namesake) = namesake(valid_tokens.map(|token| &token.name), &new.name) {
+        return Err(refused(UserRefusal::TokenExists(namesake)));
+    }
+
     let addition = UserChange::AddToken {
         digest,
         name: valid_name(&new.name)?,
@@ -345,15 +413,26 @@ pub async fn add_token(
 pub async fn remove_token(
     leader: &Leader,
     name: String,
-    keep_tokens: bool,
+    api::RemoveAccessRequest { keep_tokens, dry_run }: api::RemoveAccessRequest,
 ) -> Result<api::AccessWithdrawal, Status> {
     let mut change = AccessChange::begin(leader).await;
 
     let token = change.state.access.tokens.values().find(|token| token.name == name);
-    if let Some(tokens) = token.map(|token| change.tokens_through(token)) {
-        change.end(tokens, keep_tokens).await?;
+    let tokens = token.map(|token| change.tokens_through(token)).unwrap_or_default();
+    facts::decide(|facts| {
+        let topic = facts.topic(&format!("removal of token {name}: {keep_tokens}"));
+
+        tokens.state(topic);
+        if let Some(token) = token {
+            topic.add("token", &name, &json!({ "created_unix_ms": token.created_ms }));
+        }
+    })?;
+    if dry_run {
+        token.ok_or_else(|| refused(UserRefusal::UnknownToken(name)))?;
+        return Ok(tokens.preview(keep_tokens));
     }
 
+    change.end(tokens, keep_tokens).await?;
     change.change_users(UserChange::RemoveToken { name }).await?;
     Ok(change.make_final().await)
 }

@@ -10,6 +10,7 @@ use tokio::sync::MutexGuard;
 use tonic::Status;
 
 use crate::access::actor;
+use crate::api::facts::Topic;
 use crate::leader::Leader;
 
 /// The tokens that depend on somebody's access.
@@ -19,6 +20,29 @@ pub(super) struct DependentTokens {
     api_tokens: Vec<(String, ApiToken)>,
     /// Public keys.
     join_tokens: Vec<[u8; 32]>,
+}
+
+impl DependentTokens {
+    pub(super) fn state(&self, topic: &mut Topic) {
+        let api::AccessWithdrawal { ended_tokens, ended_join_tokens, .. } = self.preview(false);
+
+        for name in ended_tokens.iter().chain(&ended_join_tokens) {
+            topic.add(&format!("token {name}"), name, &serde_json::json!({}));
+        }
+    }
+
+    /// What would end. With `keep`, nothing does.
+    pub(super) fn preview(&self, keep: bool) -> api::AccessWithdrawal {
+        if keep {
+            return api::AccessWithdrawal::default();
+        }
+
+        api::AccessWithdrawal {
+            ended_tokens: self.api_tokens.iter().map(|(_, token)| token.name.clone()).collect(),
+            ended_join_tokens: self.join_tokens.iter().map(token_id).collect(),
+            not_durable: String::new(),
+        }
+    }
 }
 
 /// One change of access. They take turns, so that what one has checked still holds when it is

@@ -2,14 +2,15 @@
 
 use outrider_api as api;
 use outrider_state::inventory::guests::GuestChange;
-use outrider_state::{Change, State};
+use outrider_state::{Change, Command, Outcome, State};
+use serde_json::json;
 use tonic::Status;
 
 use super::view;
 use crate::api::operator::names::NameError;
 use crate::api::operator::refusals::{check_bandwidth_limit, named};
 use crate::api::operator::{OperatorService, names};
-use crate::api::{departures, guests};
+use crate::api::{departures, facts, guests, refused};
 
 impl OperatorService {
     pub fn list_hosts(&self) -> api::HostList {
@@ -17,6 +18,10 @@ impl OperatorService {
         let heard = self.leader.ask(|controllers, _| controllers.sessions.last_seen_ms());
 
         api::HostList { hosts: self.read_copy(|state| view::hosts(state, &live, &heard)) }
+    }
+
+    pub fn show_host(&self, host: &str) -> Result<api::HostAnswer, Status> {
+        Ok(api::HostAnswer { host: self.decide_on_limits(&self.host_spelling(host)?)? })
     }
 
     /// Sets a host's limits. Its agent gets those of bandwidth with the leader's next announcements.
@@ -27,9 +32,7 @@ impl OperatorService {
     ) -> Result<api::HostAnswer, Status> {
         let host = self.host_spelling(host)?;
         let changes = self.read(|state| limit_changes(state, &host, request))?;
-        if !self.read(|state| state.hosts.contains_key(&host)) {
-            return Err(named(NameError::UnknownHost(host)));
-        }
+        self.decide_on_limits(&host)?;
 
         for change in changes {
             self.propose(change).await?;
@@ -46,12 +49,26 @@ impl OperatorService {
         let operator = &self.caller.name;
         let host = self.host_spelling(host)?;
 
+        let change = if request.cancel {
+            Change::KeepHost { host: host.clone() }
+        } else {
+            Change::RetireHost { host: host.clone(), by: operator.clone() }
+        };
+        let vms = self.decide_on_departure(&host, if request.cancel { "keep" } else { "drain" })?;
+        if request.dry_run {
+            self.try_out(change)?;
+            return Ok(api::HostRetirement {
+                host: self.host_view(&host),
+                vms,
+                ..Default::default()
+            });
+        }
+        self.propose(change).await?;
+
         let mut waits = Vec::new();
         if request.cancel {
-            self.propose(Change::KeepHost { host: host.clone() }).await?;
             tracing::info!(operator, host, "the removal of a host was cancelled");
         } else {
-            self.propose(Change::RetireHost { host: host.clone(), by: operator.clone() }).await?;
             tracing::info!(operator, host, "a host is being removed from the fabric");
 
             waits = self.read(|state| state.drain_status(&host).waits());
@@ -59,7 +76,7 @@ impl OperatorService {
                 waits = departures::describe_orphans(&self.leader, &host).await;
             }
         }
-        Ok(api::HostRetirement { host: self.host_view(&host), clean: waits.is_empty(), waits })
+        Ok(api::HostRetirement { host: self.host_view(&host), clean: waits.is_empty(), waits, vms })
     }
 
     pub async fn forget_host(
@@ -70,8 +87,63 @@ impl OperatorService {
         let name = self.host_spelling(host)?;
         let left = self.read(|state| state.drain_status(&name).waits());
 
-        departures::forget(&self.leader, &name, self.caller.name.clone(), request.force).await?;
-        Ok(api::ForgottenHost { host: host.to_owned(), left })
+        let api::ForgetHostRequest { force, dry_run } = request;
+        let vms = self.decide_on_departure(&name, if force { "force out" } else { "remove" })?;
+
+        let by = self.caller.name.clone();
+        if dry_run {
+            self.try_out(Change::ForgetHost { host: name, by, force })?;
+        } else {
+            departures::forget(&self.leader, &name, by, force).await?;
+        }
+        Ok(api::ForgottenHost { host: host.to_owned(), left, vms })
+    }
+
+    /// States the settings of a host that a form edits, and returns the host.
+    fn decide_on_limits(&self, name: &str) -> Result<api::Host, Status> {
+        let found = self.list_hosts().hosts.into_iter().find(|host| host.name == name);
+        let host = found.ok_or_else(|| named(NameError::UnknownHost(name.to_owned())))?;
+
+        facts::decide(|facts| {
+            let limits = json!({
+                "backup_limit_bytes": host.backup_limit,
+                "restore_limit_bytes": host.restore_limit,
+                "job_limit": host.job_limit,
+                "quota_bytes": host.quota,
+                "vm": host.vm,
+            });
+            facts.topic(&format!("limits of host {name}")).add(name, name, &limits);
+        })?;
+        Ok(host)
+    }
+
+    /// States which machine has this name and which workloads are on it, and returns their names.
+    fn decide_on_departure(&self, host: &str, action: &str) -> Result<Vec<String>, Status> {
+        let state = self.read(State::clone);
+        let workloads = state.vms.iter().filter(|(key, _)| !key.is_log());
+        let workloads =
+            Vec::from_iter(workloads.filter(|(_, vm)| vm.host.as_deref() == Some(host)));
+
+        facts::decide(|facts| {
+            let topic = facts.topic(&format!("{action} host {host}"));
+            let key = state.hosts.get(host).map(|host| &host.key);
+
+            topic.add("host", host, &json!({ "certificate": key }));
+            for (key, vm) in &workloads {
+                topic.add(&key.to_string(), &vm.name, &json!({}));
+            }
+        })?;
+        Ok(workloads.into_iter().map(|(_, vm)| vm.name.clone()).collect())
+    }
+
+    /// Refuses what the state would refuse, and changes nothing.
+    fn try_out(&self, change: Change) -> Result<(), Status> {
+        let at_ms = self.leader.now().unix_ms;
+
+        match self.read(State::clone).apply(Command { at_ms, change }) {
+            Outcome::Refused(refusal) => Err(refused(&refusal)),
+            _ => Ok(()),
+        }
     }
 
     fn host_view(&self, name: &str) -> api::Host {

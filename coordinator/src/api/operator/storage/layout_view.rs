@@ -22,6 +22,17 @@ pub(super) struct LayoutView<'a> {
     pub(super) begun: bool,
 }
 
+/// The state that a node reports. One that keeps no replicas has nothing to catch up with.
+pub(in crate::api::operator) fn reported_state(
+    storage: &StorageState,
+    name: &str,
+    status: &rpc::StorageStatus,
+) -> String {
+    let is_idle = status.state == "catching up" && storage.groups_of(name) == 0;
+
+    if is_idle { "ready".to_owned() } else { status.state.clone() }
+}
+
 impl LayoutView<'_> {
     pub(super) fn all(&self) -> api::StorageLayout {
         let layout = &self.storage.layout;
@@ -52,6 +63,8 @@ impl LayoutView<'_> {
                 || self.awaits_raise()
                 || layout.is_suspended,
             warnings: Vec::new(),
+            stranded_targets: Vec::new(),
+            needs_approval: false,
             removed_nodes: removed.cloned().collect(),
             unconfirmed_groups: count(shortfall.unconfirmed),
             lost_groups: count(shortfall.lost),
@@ -110,11 +123,7 @@ impl LayoutView<'_> {
             state: match session {
                 None => storage.detached_state(name).to_owned(),
                 Some(None) => "attached".to_owned(),
-                // A node that is not in the layout has nothing to catch up with.
-                Some(Some(status)) if place.is_none() && status.state == "catching up" => {
-                    "ready".to_owned()
-                }
-                Some(Some(status)) => status.state.clone(),
+                Some(Some(status)) => reported_state(storage, name, status),
             },
             zone: facts.zone,
             capacity_bytes: facts.capacity_bytes,

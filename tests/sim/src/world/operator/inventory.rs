@@ -132,15 +132,15 @@ impl World {
         host: String,
         cancel: bool,
     ) -> Result<(), Status> {
-        self.order(async move |it| it.retire_host(&host, api::RetireHostRequest { cancel }).await)
-            .await
+        let request = api::RetireHostRequest { cancel, dry_run: false };
+        self.order(async move |it| it.retire_host(&host, request).await).await
     }
 
     pub(super) async fn forget_host(&self, host: String, force: bool) -> Result<(), Status> {
         self.claims.cleanup_waived();
         let name = host.clone();
-        self.order(async move |it| it.forget_host(&name, api::ForgetHostRequest { force }).await)
-            .await?;
+        let request = api::ForgetHostRequest { force, dry_run: false };
+        self.order(async move |it| it.forget_host(&name, request).await).await?;
         self.stop_agent(&host);
         Ok(())
     }
