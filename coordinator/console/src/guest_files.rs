@@ -60,6 +60,8 @@ pub struct GuestPlace {
     pub disk: Option<usize>,
     /// Name of the volume.
     pub volume: Option<String>,
+    /// Names the volume instead of `disk` and `volume`, and the same one in each point.
+    pub volume_key: Option<String>,
     /// Path of a file or directory. `None`: the volumes.
     pub path: Option<String>,
 }

@@ -59,8 +59,13 @@ impl GuestFiles for ConsoleFiles {
     ) -> BoxFuture<'static, Result<Option<FileVersion>, GuestFilesError>> {
         Box::pin(read(access, move |volumes| {
             let path = place.path.as_deref().unwrap_or_default().as_bytes();
-            match versions::identify(volumes, &choice(&place), path, MAX_HASHED_BYTES) {
-                Ok(found) => Ok(found.map(version_json)),
+            let choice = choice(volumes, &place)?;
+            match versions::identify(volumes, &choice, path, MAX_HASHED_BYTES) {
+                Ok(found) => Ok(found.map(|version| FileVersion {
+                    disk: choice.disk,
+                    volume: choice.volume,
+                    ..version_json(version)
+                })),
                 Err(VersionError::Open(error)) => Err(failure(error)),
                 Err(VersionError::Read(error)) => Err(failure(error)),
             }
@@ -146,8 +151,11 @@ fn failure(error: impl Error + 'static) -> GuestFilesError {
     GuestFilesError(parts.join(": "))
 }
 
-fn choice(place: &GuestPlace) -> VolumeSelector {
-    VolumeSelector { disk: place.disk, volume: place.volume.clone() }
+fn choice(volumes: &Volumes, place: &GuestPlace) -> Result<VolumeSelector, GuestFilesError> {
+    match &place.volume_key {
+        Some(key) => volumes.select_by_key(key).map_err(failure),
+        None => Ok(VolumeSelector { disk: place.disk, volume: place.volume.clone() }),
+    }
 }
 
 fn send(
@@ -156,7 +164,8 @@ fn send(
     out: Box<dyn Download>,
 ) -> Result<(), GuestFilesError> {
     let path = wanted.path.as_deref().unwrap_or("/");
-    let place = volumes.locate(&choice(&wanted), path.as_bytes(), true).map_err(failure)?;
+    let place =
+        volumes.locate(&choice(volumes, &wanted)?, path.as_bytes(), true).map_err(failure)?;
     let name = place.names().last().map_or_else(
         || format!("disk {} volume {}", place.volume.disk, place.volume.name),
         ToString::to_string,

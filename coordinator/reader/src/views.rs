@@ -35,6 +35,7 @@ fn volume_json(volumes: &Volumes, volume: &Volume) -> GuestVolume {
     GuestVolume {
         disk: volume.disk,
         volume: volume.name.clone(),
+        volume_key: volumes.key_of(volume),
         drive: drive(volumes, volume),
         size_bytes: volume.size,
         partition_type: volume.partition.clone(),
@@ -60,6 +61,7 @@ pub fn found_json(
     SearchMatch {
         disk: volume.disk,
         volume: volume.name.clone(),
+        volume_key: volumes.key_of(volume),
         drive: drive(volumes, volume),
         path: path_of(path),
         full_path: None,
@@ -74,6 +76,8 @@ pub fn version_json(version: versions::FileVersion) -> FileVersion {
         is_hashed: version.hash.is_some(),
         size_bytes: version.stat.size,
         modified: version.stat.modified.map(time),
+        disk: None,
+        volume: None,
     }
 }
 

@@ -205,7 +205,7 @@ impl Volumes {
     }
 
     /// The error completes the sentence "the drive letters are not known, because".
-    fn drive_letters(&self) -> &Result<DriveLetters, String> {
+    pub(crate) fn drive_letters(&self) -> &Result<DriveLetters, String> {
         self.drive_letters.get_or_init(|| DriveLetters::read(&self.volumes))
     }
 }

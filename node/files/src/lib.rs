@@ -10,6 +10,7 @@
 //! | [`point`] | the disks of a recovery point as [`outrider_disk::ReadDisk`], chunk by chunk |
 //! | [`volumes`] | the volumes of all disks of a VM, and the search for the volume that has a path |
 //! | [`drives`] | the drive letters of a Windows guest |
+//! | [`volume_keys`] | finds the same volume in another recovery point |
 //! | [`listing`] | the entries of a directory with their properties |
 //! | [`content`] | a file's bytes in order, with read-ahead and holes |
 //! | [`walk`] | everything below a directory, even if the guest damaged it |
@@ -47,6 +48,7 @@ mod system;
 mod times;
 pub mod transfer;
 pub mod versions;
+pub mod volume_keys;
 pub mod volumes;
 pub mod walk;
 

@@ -17,6 +17,7 @@ use crate::drives::DriveLetters;
 use crate::error::FilesError;
 use crate::mounts::{GuestPath, Mounts};
 use crate::point::GuestSource;
+use crate::volume_keys::VolumeIdentity;
 
 /// All volumes of a VM's disks.
 pub struct Volumes {
@@ -30,6 +31,10 @@ pub struct Volumes {
     mounts: OnceLock<Vec<Mounts>>,
     recorded_mounts: Vec<RecordedMount>,
     pub(crate) drive_letters: OnceLock<Result<DriveLetters, String>>,
+    /// Those of the disks, in their order.
+    pub(crate) slots: Vec<String>,
+    /// In the order of `volumes`.
+    pub(crate) identities: OnceLock<Vec<VolumeIdentity>>,
 }
 
 /// A volume of one of a VM's disks.
@@ -95,6 +100,8 @@ impl Volumes {
             mounts: OnceLock::new(),
             recorded_mounts: Vec::new(),
             drive_letters: OnceLock::new(),
+            slots: disks.iter().map(|source| source.slot.clone()).collect(),
+            identities: OnceLock::new(),
         };
         let mut members = Vec::new();
         for (number, source) in (1..).zip(disks) {

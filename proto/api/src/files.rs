@@ -4,7 +4,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::call::{NotJson, calls};
+use crate::general::Empty;
 use crate::jobs::JobAnswer;
+use crate::points::RecoveryPoint;
 use crate::restores::FileRestoreRequest;
 
 calls! {
@@ -20,14 +22,23 @@ calls! {
         example("vm=web&path=/etc/hosts");
     /// the file at `path`, or the folder as a zip archive; without `path`, a stream
     download: GET "/files/download" (FileQuery) -> NotJson, RestoreOperator;
+    /// read the beginning of that download, and fail as it would
+    check_download: GET "/files/download/check" (FileQuery) -> Empty, RestoreOperator;
+    /// how files would be restored; changes nothing
+    plan_restore: POST "/files/restore/plan" (FileRestorePlanRequest) -> FileRestorePlan,
+        RestoreOperator, unaudited, idempotent, previews,
+        example(r#"{"vm": "web", "paths": ["/etc/nginx"], "destination": "vm"}"#);
     /// restore files into a new folder in their running VM
     restore_into_vm: POST "/files/restore" (FileRestoreRequest) -> JobAnswer, RestoreOperator,
+        confirms,
         example(r#"{"vm": "web", "paths": ["/etc/nginx"], "folder": "/tmp"}"#);
     /// replace files where they were, through the agent in their machine or VM
     restore_in_place: POST "/files/restore/in-place" (FileRestoreRequest) -> JobAnswer, Admin,
+        confirms,
         example(r#"{"vm": "web", "paths": ["/etc/hosts"], "folder": "/etc"}"#);
     /// restore files into a new folder on a host
-    restore_onto_host: POST "/hosts/{host}/files/restore" (FileRestoreRequest) -> JobAnswer, Admin;
+    restore_onto_host: POST "/hosts/{host}/files/restore" (FileRestoreRequest) -> JobAnswer, Admin,
+        confirms;
 }
 
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -40,6 +51,8 @@ pub struct FileQuery {
     /// From 1.
     pub disk: Option<usize>,
     pub volume: Option<String>,
+    /// The `volume_key` of a volume, instead of `disk` and `volume`.
+    pub volume_key: Option<String>,
     /// It may begin with a drive letter, which then selects the volume.
     pub path: Option<String>,
     /// For searches: a part of the name, or the whole name with `*` and `?`.
@@ -77,6 +90,8 @@ pub struct GuestVolume {
     pub disk: usize,
     /// The partition number, or `GROUP/VOLUME` for a logical volume.
     pub volume: String,
+    /// Names the same volume in each recovery point, which `disk` and `volume` may not.
+    pub volume_key: String,
     /// The drive letter in a Windows guest, such as `D:`, if it is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drive: Option<String>,
@@ -104,6 +119,8 @@ pub struct GuestFileSystem {
 pub struct DirectoryListing {
     pub disk: usize,
     pub volume: String,
+    /// Names the same volume in each recovery point, which `disk` and `volume` may not.
+    pub volume_key: String,
     /// The drive letter in a Windows guest, such as `D:`, if it is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drive: Option<String>,
@@ -136,6 +153,8 @@ pub struct SearchResults {
 pub struct SearchMatch {
     pub disk: usize,
     pub volume: String,
+    /// Names the same volume in each recovery point, which `disk` and `volume` may not.
+    pub volume_key: String,
     /// The drive letter in a Windows guest, such as `D:`, if it is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drive: Option<String>,
@@ -196,9 +215,11 @@ pub struct AlternateStream {
 pub struct FileVersionQuery {
     pub vm: String,
     pub path: String,
-    /// From 1.
+    /// From 1. In another point, the number may be that of another disk.
     pub disk: Option<usize>,
     pub volume: Option<String>,
+    /// The `volume_key` of a volume, instead of `disk` and `volume`.
+    pub volume_key: Option<String>,
     /// The newest recovery point to read: `next_point_id` of the last answer.
     pub point: String,
 }
@@ -216,6 +237,9 @@ pub struct FileHistory {
 pub struct FileInPoint {
     pub point_id: String,
     pub taken_unix_ms: u64,
+    /// As in `RecoveryPoint`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub doubts: Vec<String>,
     /// Null if the point has no such file, or with an `error`.
     pub file: Option<FileVersion>,
     /// Why it is not known what the point has.
@@ -230,4 +254,40 @@ pub struct FileVersion {
     pub is_hashed: bool,
     pub size_bytes: u64,
     pub modified: Option<String>,
+    /// With `volume`: where this point has the `volume_key` of the query.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<String>,
+}
+
+/// The keys are those of the restore, which adds the folder and its options.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct FileRestorePlanRequest {
+    pub point: String,
+    pub vm: String,
+    pub paths: Vec<String>,
+    pub disk: u32,
+    pub volume: String,
+    pub destination: FileRestoreDestination,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum FileRestoreDestination {
+    #[default]
+    Vm,
+    InPlace,
+    Host,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct FileRestorePlan {
+    pub point: RecoveryPoint,
+    /// Of the VM or machine, as it is named now.
+    pub vm_name: String,
+    /// An agent writes the files, with their owners, permissions and times. Otherwise the
+    /// hypervisor copies them, and they get the permissions of their folder.
+    pub keeps_permissions: bool,
 }

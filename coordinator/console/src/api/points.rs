@@ -44,6 +44,13 @@ async fn list_deleted(
     Ok(call.operator().list_deleted_points(&query)?)
 }
 
+async fn preview(
+    call: Call,
+    request: api::PointActionRequest,
+) -> ApiResult<api::PointActionPreview> {
+    Ok(call.operator().preview_point_action(&request).await?)
+}
+
 async fn delete(call: Call, request: api::DeletePointsRequest) -> ApiResult<api::RetainedPoints> {
     Ok(call.operator().delete_points(request).await?)
 }

@@ -1,7 +1,7 @@
 //! Answers that browsers save as files.
 
 use std::io::{self, Write};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderValue, header};
@@ -10,18 +10,61 @@ use outrider_process::io::text::url_encoded;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 
 use crate::guest_files::Download;
 
 /// Number of parts that wait for a slow client, and their size in bytes.
 const MAX_QUEUED_PARTS: usize = 4;
 const MAX_PART_BYTES: usize = 256 << 10;
+/// A trial ends after this many bytes, or this long after its beginning.
+const MAX_TRIAL_BYTES: usize = 16 << 20;
+const MAX_TRIAL_TIME: Duration = Duration::from_secs(2);
 
 /// Name and length of a download.
 pub(crate) type DownloadHead = (String, Option<u64>);
 
 /// The sender of a body.
 pub(crate) type BodySender = mpsc::Sender<io::Result<Bytes>>;
+
+/// Discards the beginning of a download, and then stops it with an error.
+#[derive(Default)]
+pub(crate) struct TrialDownload {
+    began: Option<Instant>,
+    received_bytes: usize,
+    has_enough: CancellationToken,
+}
+
+impl TrialDownload {
+    /// Cancelled if the error that ends the download is the trial's own.
+    pub(crate) fn has_enough(&self) -> CancellationToken {
+        self.has_enough.clone()
+    }
+}
+
+impl Write for TrialDownload {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.received_bytes += bytes.len();
+
+        let is_over = self.began.is_some_and(|began| began.elapsed() > MAX_TRIAL_TIME);
+        if is_over || self.received_bytes > MAX_TRIAL_BYTES {
+            self.has_enough.cancel();
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Download for TrialDownload {
+    fn begin(&mut self, _name: &str, _size: Option<u64>) -> io::Result<()> {
+        self.began = Some(Instant::now());
+        Ok(())
+    }
+}
 
 /// Passes a download from the thread that reads it to the connection.
 pub(crate) struct DownloadPipe {

@@ -79,7 +79,7 @@ fn of_group(state: &State, code: AlarmCode, id: Option<GroupId>, names: &[&str])
         _ if group.is_none_or(|group| group.policy.every_ms == 0) => {
             "have left the group that backed them up"
         }
-        _ => "were never backed up, though a run was due",
+        _ => "have no recovery point, though a run was due",
     };
     let of = match group {
         None => "in no protection group".to_owned(),

@@ -88,6 +88,22 @@ pub fn warnings(state: &State, point: &Point) -> Vec<String> {
     doubts.chain(missing).chain(excluded).chain(failed).collect()
 }
 
+/// The marks of a point wherever it can be chosen, the gravest first. Their names are stable.
+pub fn doubts(state: &State, point: &Point) -> Vec<String> {
+    let is_damaged = state.missing(&point.id) > 0;
+    let is_unconfirmed = state.is_damage_unconfirmed(&point.id);
+    let marks = [
+        ("may-be-encrypted", change_warning(state, point).is_some()),
+        ("damaged", is_damaged && !is_unconfirmed),
+        ("unreadable", is_damaged && is_unconfirmed),
+        ("suspect", state.suspicion(point).is_some()),
+        ("failed-check", failed_check(state, point).is_some()),
+        ("incomplete", !point.omitted_disks().is_empty()),
+    ];
+
+    marks.into_iter().filter(|(_, applies)| *applies).map(|(name, _)| name.to_owned()).collect()
+}
+
 /// For a point that was taken after an unusual change. It still counts as the latest one, because
 /// after a false alarm an earlier point would lose data.
 pub fn change_warning(state: &State, point: &Point) -> Option<String> {

@@ -26,7 +26,8 @@ pub(super) fn list(
     };
     let skipped =
         if after.is_empty() { 0 } else { after.parse().map_err(|_| invalid_position())? };
-    let place = volumes.locate(&choice(wanted), path.as_bytes(), true).map_err(failure)?;
+    let place =
+        volumes.locate(&choice(volumes, wanted)?, path.as_bytes(), true).map_err(failure)?;
     if place.found.kind != FileKind::Directory {
         return Err(GuestFilesError(format!("{} is not a directory", place.path())));
     }
@@ -39,6 +40,7 @@ pub(super) fn list(
     Ok(api::FileResults::Directory(api::DirectoryListing {
         disk: place.volume.disk,
         volume: place.volume.name.clone(),
+        volume_key: volumes.key_of(place.volume),
         drive: drive(volumes, place.volume),
         path: place.path(),
         total: listing.items.len(),
@@ -59,7 +61,7 @@ pub(super) fn find(
     until: Instant,
 ) -> Result<api::FileResults, GuestFilesError> {
     let start = SearchPosition::parse(after).ok_or_else(invalid_position)?;
-    let choice = choice(wanted);
+    let choice = choice(volumes, wanted)?;
     let places = match &wanted.path {
         Some(path) => vec![volumes.locate(&choice, path.as_bytes(), true).map_err(failure)?],
         None => {

@@ -4,6 +4,7 @@ pub(in crate::api) mod database;
 pub(super) mod imports;
 pub mod index;
 pub(super) mod list;
+mod preview;
 pub(in crate::api) mod read_access;
 mod retention;
 mod retrievals;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use outrider_disk::{RangeSet, RawDisk};
+use outrider_files::volume_keys::VolumeKeyError;
 use outrider_files::{FilesError, GuestSource, VolumeSelector, Volumes};
 use regf::transaction_log::{DirtyPageReference, LogEntry};
 use regf::{BaseBlock, HiveBuilder};
@@ -123,6 +124,32 @@ fn a_letter_selects_its_partition_of_an_mbr_or_a_gpt_disk() {
         overridden.starts_with("LOGS") && overridden.contains("in the place of C"),
         "{overridden}"
     );
+}
+
+#[test]
+fn a_key_finds_its_volume_after_an_earlier_disk_is_removed() {
+    if !have(&TOOLS) {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a folder");
+    let drives = [('C', FIRST_OF_MBR), ('D', FIRST_OF_GPT)];
+    let files = vec![(HIVE, hive(&dir, &drives)), ("Windows/System32/ntoskrnl.exe", Vec::new())];
+    let system = disk(&dir, MBR, vec![("SYSTEM", files), ("BOOT", Vec::new())]);
+    let scratch = disk(&dir, "label: gpt\nstart=2048,size=8192\n", vec![("SCRATCH", Vec::new())]);
+    let data = disk(&dir, GPT, vec![("DATA", Vec::new())]);
+    let before = open(&[&system, &scratch, &data]);
+    let after = open(&[&system, &data]);
+
+    let [scratch_key, data_key] = [2, 3].map(|index| before.key_of(&before.volumes[index]));
+    assert_eq!(data_key, "D:");
+    for volumes in [&before, &after] {
+        let choice = volumes.select_by_key(&data_key).expect("the drive");
+        assert_eq!(get_from(volumes, &choice, "/both").expect("the file"), "DATA");
+    }
+
+    assert_eq!(after.select_by_key(&scratch_key), Err(VolumeKeyError::NoVolume));
+    assert_eq!(open(&[&system]).select_by_key("D:"), Err(VolumeKeyError::NoDrive("D:".into())));
+    assert!(matches!(open(&[&scratch]).select_by_key("D:"), Err(VolumeKeyError::Uncertain(_))));
 }
 
 #[test]

@@ -52,6 +52,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         points.push(FileInPoint {
             point_id: point.point_id,
             taken_unix_ms: point.taken_unix_ms,
+            doubts: point.doubts,
             file: found.unwrap_or_default(),
             error,
         });

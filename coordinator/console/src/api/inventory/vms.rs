@@ -1,8 +1,11 @@
 //! VMs: lists, migrations, and actions on one VM.
 
+use std::collections::BTreeSet;
+
 use axum::http::StatusCode;
 use outrider_api as api;
 use outrider_coordinator::api::operator::{JobFilter, host_features, list_filters};
+use outrider_proto::ids::VmKey;
 use outrider_state::State;
 use outrider_state::points::order;
 
@@ -28,8 +31,10 @@ async fn list(call: Call, query: api::VmQuery) -> ApiResult<api::VmPage> {
         "" => visible.vms().collect(),
         name => visible.vms_named(name)?,
     };
+    let ids = BTreeSet::from_iter(query.ids.split(',').filter_map(|id| id.parse::<VmKey>().ok()));
     let found = candidates.into_iter().filter(|(key, vm, protection)| {
-        is(&query.condition, protection.map(|found| found.condition.as_str()))
+        (query.ids.is_empty() || ids.contains(*key))
+            && is(&query.condition, protection.map(|found| found.condition.as_str()))
             && (query.kind.is_empty() || query.kind == visible.state.kind_of(key).as_str())
             && is(&host, vm.host.as_deref())
             && (query.group.is_empty()

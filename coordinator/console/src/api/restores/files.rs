@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use outrider_api as api;
 use outrider_api::{FileHistory, FileInPoint, FileQuery, FileVersionQuery, PointFiles};
+use outrider_control::protection::flaws;
 use outrider_coordinator::api::operator::FileDestination;
 use outrider_proto::rpc;
 use outrider_proto::workload::WorkloadAction;
@@ -14,7 +15,7 @@ use tokio::sync::oneshot;
 use crate::error::{ApiError, ApiResult};
 use crate::guest_files::{FileSelection, GuestFilesError, GuestPlace, PointAccess};
 use crate::http::call::Call;
-use crate::http::download::pipe;
+use crate::http::download::{TrialDownload, pipe};
 use crate::http::output::FileDownload;
 use crate::http::route::Route;
 
@@ -52,7 +53,7 @@ async fn search(call: Call, query: FileQuery) -> ApiResult<PointFiles> {
 
 async fn versions(
     call: Call,
-    FileVersionQuery { vm, path, disk, volume, point }: FileVersionQuery,
+    FileVersionQuery { vm, path, disk, volume, volume_key, point }: FileVersionQuery,
 ) -> ApiResult<FileHistory> {
     if path.is_empty() || vm.is_empty() {
         return Err(ApiError::bad_request("name the VM and the file: `vm`, `path`"));
@@ -75,6 +76,7 @@ async fn versions(
             point: point.id.to_string(),
             disk,
             volume: volume.clone(),
+            volume_key: volume_key.clone(),
             path: Some(path.clone()),
             ..FileQuery::default()
         };
@@ -84,6 +86,7 @@ async fn versions(
         points.push(FileInPoint {
             point_id: point.id.to_string(),
             taken_unix_ms: point.taken_ms,
+            doubts: flaws::doubts(&visible.state, point),
             file: found.unwrap_or_default(),
             error,
         });
@@ -92,16 +95,7 @@ async fn versions(
 }
 
 async fn download(call: Call, query: FileQuery) -> ApiResult<FileDownload> {
-    let is_stream = query.path.is_none()
-        && !(query.point.is_empty() && query.vm.is_empty())
-        && call
-            .visible()
-            .point(&query.point, &query.vm)?
-            .workload_kind()
-            .supports(WorkloadAction::ReadStream);
-    let Some(path) = query.path.as_deref().or(is_stream.then_some("the stream")) else {
-        return Err(ApiError::bad_request("name the file or folder: `path`"));
-    };
+    let path = downloaded_path(&call, &query)?;
     let files = &call.console.files;
     let permit = files.permit()?;
     let access = access(&call, &query).await?;
@@ -136,6 +130,41 @@ async fn download(call: Call, query: FileQuery) -> ApiResult<FileDownload> {
     };
     drop(failure);
     Ok(FileDownload { name, size, body })
+}
+
+/// A browser shows no reason for a download that fails, so pages ask first.
+async fn check_download(call: Call, query: FileQuery) -> ApiResult<api::Empty> {
+    downloaded_path(&call, &query)?;
+    let _permit = call.console.files.permit()?;
+    let access = access(&call, &query).await?;
+
+    let trial = TrialDownload::default();
+    let has_enough = trial.has_enough();
+    match call.console.files.source.send(access, place(query), Box::new(trial)).await {
+        Err(error) if !has_enough.is_cancelled() => Err(error.into()),
+        _ => Ok(api::Empty {}),
+    }
+}
+
+/// What a download reads, as the audit log names it.
+fn downloaded_path<'q>(call: &Call, query: &'q FileQuery) -> ApiResult<&'q str> {
+    let is_stream = query.path.is_none()
+        && !(query.point.is_empty() && query.vm.is_empty())
+        && call
+            .visible()
+            .point(&query.point, &query.vm)?
+            .workload_kind()
+            .supports(WorkloadAction::ReadStream);
+
+    let path = query.path.as_deref().or(is_stream.then_some("the stream"));
+    path.ok_or_else(|| ApiError::bad_request("name the file or folder: `path`"))
+}
+
+async fn plan_restore(
+    call: Call,
+    request: api::FileRestorePlanRequest,
+) -> ApiResult<api::FileRestorePlan> {
+    Ok(call.operator().plan_file_restore(&request)?)
 }
 
 async fn restore_into_vm(
@@ -193,8 +222,8 @@ async fn access(call: &Call, query: &FileQuery) -> ApiResult<PointAccess> {
     Ok(PointAccess { reply, identity })
 }
 
-fn place(FileQuery { disk, volume, path, .. }: FileQuery) -> GuestPlace {
-    GuestPlace { disk, volume, path }
+fn place(FileQuery { disk, volume, volume_key, path, .. }: FileQuery) -> GuestPlace {
+    GuestPlace { disk, volume, volume_key, path }
 }
 
 impl From<GuestFilesError> for ApiError {

@@ -1,6 +1,7 @@
 //! Judges a VM by its group's schedule: which run it has missed, if any.
 
 use outrider_api::{Advice, Remedy, RemedySetting, advice};
+use outrider_proto::ids::VmKey;
 use outrider_state::conditions::Obligation;
 use outrider_state::groups::Group;
 use outrider_state::jobs::Work;
@@ -72,13 +73,19 @@ impl ProtectionEvaluator<'_> {
 
     /// A VM without a recovery point. `missed`: a run that should have made one.
     fn never(&self, subject: &Subject<'_>, group: &Group, missed: Option<u64>) -> Finding {
+        let (lack, ordinal) = if self.was_backed_up(subject.key) {
+            ("has no recovery point left", "next")
+        } else {
+            ("was never backed up", "first")
+        };
+
         let active = self.state.jobs.active(subject.key);
         let active = active.filter(|job| matches!(job.work, Work::Backup { .. }));
         // A backup that was stopped when its backup window closed has had its chance.
         let new = active.filter(|job| job.attempts.iter().all(|a| a.end.is_empty()));
         if let Some(closed) = new.and_then(|job| self.gates.holds(job, self.now_ms)) {
             let begins = self.ahead(closed.opens_ms);
-            let why = format!("was never backed up; its backup window for that opens {begins}");
+            let why = format!("{lack}; its backup window for that opens {begins}");
             return Finding::new(
                 Condition::Never,
                 why,
@@ -89,21 +96,27 @@ impl ProtectionEvaluator<'_> {
             // The backup window that it waited for began recently.
             let earlier_ms = self.now_ms.saturating_sub(MAX_GRACE_MS);
             let waited = new.is_some_and(|job| self.gates.outside(job, earlier_ms).is_some());
-            let why = format!("was never backed up, though a run was due {}", self.ago(due));
+            let why = format!("{lack}, though a run was due {}", self.ago(due));
             return Finding::new(Condition::Never, why, self.look_at(subject))
                 .alarm_if(!waited, AlarmCode::BackupMissing);
         }
         let cause = match (active, group.next_run_ms) {
-            (Some(job), _) if job.message.is_empty() => "its first backup is under way".to_owned(),
-            (Some(job), _) => format!("its first backup is being retried: {}", job.message),
-            (None, Some(next)) => format!("its first run is due {}", self.ahead(next)),
+            (Some(job), _) if job.message.is_empty() => {
+                format!("its {ordinal} backup is under way")
+            }
+            (Some(job), _) => format!("its {ordinal} backup is being retried: {}", job.message),
+            (None, Some(next)) => format!("its {ordinal} run is due {}", self.ahead(next)),
             (None, None) => format!("its group {:?} runs only when asked", group.name),
         };
-        Finding::new(
-            Condition::Never,
-            format!("was never backed up; {cause}"),
-            self.look_at(subject),
-        )
+        Finding::new(Condition::Never, format!("{lack}; {cause}"), self.look_at(subject))
+    }
+
+    /// By its jobs, and by the sums of those that were removed.
+    fn was_backed_up(&self, vm: &VmKey) -> bool {
+        let mut jobs = self.state.jobs.newest_first(Some(&[vm.clone()].into()));
+
+        self.state.statistics.get(vm).is_some_and(|sums| sums.ever.succeeded > 0)
+            || jobs.any(|job| matches!(job.work, Work::Backup { .. }) && job.committed.is_some())
     }
 
     /// When the first run was due that has had its time, and has made no recovery point.

@@ -2,7 +2,7 @@
 
 use outrider_api as api;
 use outrider_control::protection::damage::harm;
-use outrider_control::protection::flaws::change_warning;
+use outrider_control::protection::flaws::{change_warning, doubts};
 use outrider_control::wire;
 use outrider_proto::rpc;
 use outrider_state::State;
@@ -15,7 +15,11 @@ use crate::api::operator::targets::view::copies_of;
 pub(crate) fn recovery_point(state: &State, point: &Point) -> api::RecoveryPoint {
     let remedies = harm(state, point).map(|(_, advice)| advice.remedies).unwrap_or_default();
 
-    api::RecoveryPoint { remedies, ..(&self::point(state, point)).into() }
+    api::RecoveryPoint {
+        remedies,
+        doubts: doubts(state, point),
+        ..(&self::point(state, point)).into()
+    }
 }
 
 pub(crate) fn point(state: &State, point: &Point) -> rpc::Point {

@@ -1,14 +1,16 @@
-//! Parses a request to restore files into a running VM or onto a host.
+//! Plans and starts a restore of files into a running VM or onto a host.
 
-use outrider_api as api;
+use outrider_api::{self as api, FileRestoreDestination};
 use outrider_control::restores::require_feature;
 use outrider_proto::ids::JobId;
 use outrider_proto::model::HostFeature;
 use outrider_state::State;
 use outrider_state::jobs::{FileSelection, NewJob, Restore, RestoreKind, Work};
 use outrider_state::points::Point;
+use serde::Serialize;
 use tonic::Status;
 
+use crate::api::facts;
 use crate::api::operator::refusals::named;
 use crate::api::operator::{OperatorService, names};
 use crate::leader::new_job;
@@ -27,7 +29,43 @@ pub enum FileDestination<'a> {
     Host(&'a str),
 }
 
+/// Who writes files into their VM or machine.
+struct GuestWriter {
+    host: String,
+    /// The agent is a guest in the VM, and reads through the coordinators.
+    is_relayed: bool,
+    is_own_agent: bool,
+}
+
+/// The folder and its options are not among them, because a person enters those after the plan.
+#[derive(Serialize)]
+struct FileRestoreFacts<'a> {
+    point_id: String,
+    paths: &'a [String],
+    disk: u32,
+    volume: &'a str,
+    destination: FileRestoreDestination,
+    keeps_permissions: bool,
+}
+
 impl OperatorService {
+    pub fn plan_file_restore(
+        &self,
+        request: &api::FileRestorePlanRequest,
+    ) -> Result<api::FileRestorePlan, Status> {
+        let visible = self.visible_state();
+        let point = visible.point(&request.point, &request.vm)?;
+
+        self.read(|state| {
+            let writer = decide(state, point, request)?;
+            Ok(api::FileRestorePlan {
+                point: visible.show_point(point),
+                vm_name: present_name(state, point).to_owned(),
+                keeps_permissions: keeps_permissions(writer.as_ref()),
+            })
+        })
+    }
+
     pub async fn restore_files(
         &self,
         destination: FileDestination<'_>,
@@ -41,12 +79,77 @@ impl OperatorService {
     }
 }
 
+/// What a plan and its restore share. `None`: the files go onto a host.
+fn decide(
+    state: &State,
+    point: &Point,
+    request: &api::FileRestorePlanRequest,
+) -> Result<Option<GuestWriter>, Status> {
+    let writer = match request.destination {
+        FileRestoreDestination::Host => None,
+        FileRestoreDestination::Vm => Some(guest_writer(state, point, false)?),
+        FileRestoreDestination::InPlace => Some(guest_writer(state, point, true)?),
+    };
+
+    facts::decide(|facts| {
+        let restore = FileRestoreFacts {
+            point_id: point.id.to_string(),
+            paths: &request.paths,
+            disk: request.disk,
+            volume: &request.volume,
+            destination: request.destination,
+            keeps_permissions: keeps_permissions(writer.as_ref()),
+        };
+        facts.topic("files").add(&point.vm.to_string(), present_name(state, point), &restore);
+    })?;
+    Ok(writer)
+}
+
+fn keeps_permissions(writer: Option<&GuestWriter>) -> bool {
+    writer.is_none_or(|writer| writer.is_own_agent)
+}
+
+fn present_name<'a>(state: &'a State, point: &'a Point) -> &'a str {
+    state.vms.get(&point.vm).map_or(&point.vm_name, |vm| &vm.name)
+}
+
+fn guest_writer(state: &State, point: &Point, in_place: bool) -> Result<GuestWriter, Status> {
+    let is_vm = point.workload_kind().profile().has_definition;
+    let guest = state.restoring_guest(&point.vm).filter(|_| is_vm);
+    let host = guest.map_or_else(|| host_of(state, point), |guest| Ok(guest.to_owned()))?;
+    let host = names::host(state, &host).map_err(named)?;
+
+    let writer =
+        GuestWriter { host, is_relayed: guest.is_some(), is_own_agent: guest.is_some() || !is_vm };
+    if writer.is_own_agent {
+        return Ok(writer);
+    }
+
+    let cure = match state.guests_in(&point.vm).next() {
+        Some(guest) => format!("start the agent of {guest}"),
+        None => "install a guest agent in the VM, and link it (`outrider host link`)".into(),
+    };
+    if in_place {
+        return Err(Status::failed_precondition(format!(
+            "only a machine or VM with its own agent replaces its files; {cure}, or leave out \
+             --in-place"
+        )));
+    }
+
+    let lack = format!(
+        "copy files into a VM; restore them onto a host, or to your own machine, or {cure}"
+    );
+    require_feature(state, &writer.host, HostFeature::GuestFileCopy, &lack)
+        .map_err(|refusal| super::refused(&refusal))?;
+    Ok(writer)
+}
+
 fn job(
     state: &State,
     destination: FileDestination<'_>,
     request: api::FileRestoreRequest,
 ) -> Result<NewJob, Status> {
-    let api::FileRestoreRequest { point, paths, disk, volume, folder, no_acls, .. } = request;
+    let api::FileRestoreRequest { point, vm, paths, disk, volume, folder, no_acls } = request;
     let size: usize = paths.iter().chain([&folder, &volume]).map(|text| text.len() + 1).sum();
     if paths.is_empty() || size > MAX_PATHS_BYTES {
         return Err(Status::invalid_argument(
@@ -54,36 +157,23 @@ fn job(
         ));
     }
 
-    let point = names::point(state, &point, "").map_err(named)?;
-    let in_place = destination == FileDestination::InPlace;
-    let into_vm = in_place || destination == FileDestination::IntoVm;
-    let is_vm = point.workload_kind().profile().has_definition;
-    let guest = state.restoring_guest(&point.vm).filter(|_| into_vm && is_vm);
-    let host = match (destination, guest) {
-        (FileDestination::Host(host), _) | (_, Some(host)) => host.to_owned(),
-        (_, None) => host_of(state, point)?,
+    let (destination, named_host) = match destination {
+        FileDestination::IntoVm => (FileRestoreDestination::Vm, ""),
+        FileDestination::InPlace => (FileRestoreDestination::InPlace, ""),
+        FileDestination::Host(host) => (FileRestoreDestination::Host, host),
     };
-    let host = names::host(state, &host).map_err(named)?;
+    let plan = api::FileRestorePlanRequest { point, vm, paths, disk, volume, destination };
+    let point = names::point(state, &plan.point, "").map_err(named)?;
+    let writer = decide(state, point, &plan)?;
+    let api::FileRestorePlanRequest { paths, volume, .. } = plan;
 
-    let relayed = guest.is_some();
-    let by_own_agent = relayed || into_vm && !is_vm;
-    let cure = match state.guests_in(&point.vm).next() {
-        Some(guest) => format!("start the agent of {guest}"),
-        None => "install a guest agent in the VM, and link it (`outrider host link`)".into(),
+    let in_place = destination == FileRestoreDestination::InPlace;
+    let into_vm = writer.is_some();
+    let relayed = writer.as_ref().is_some_and(|writer| writer.is_relayed);
+    let host = match writer {
+        Some(writer) => writer.host,
+        None => names::host(state, named_host).map_err(named)?,
     };
-    if in_place && !by_own_agent {
-        return Err(Status::failed_precondition(format!(
-            "only a machine or VM with its own agent replaces its files; {cure}, or leave out \
-             --in-place"
-        )));
-    }
-    if into_vm && !by_own_agent {
-        let lack = format!(
-            "copy files into a VM; restore them onto a host, or to your own machine, or {cure}"
-        );
-        require_feature(state, &host, HostFeature::GuestFileCopy, &lack)
-            .map_err(|refusal| super::refused(&refusal))?;
-    }
 
     // The path on a chosen volume does not show where that is mounted. On Linux the agent knows.
     let is_guest_path = disk == 0 && volume.is_empty();
