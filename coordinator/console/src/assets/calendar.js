@@ -2,6 +2,7 @@
 
 import { h } from "./dom.js";
 import { day } from "./format.js";
+import { doubtWords } from "./point-parts.js";
 import { language, t } from "./texts.js";
 
 /** The Monday on which a calendar begins. */
@@ -12,8 +13,7 @@ export function firstDay(back) {
 
 /** Five weeks, with the number of points on each day. `back`: how many times five weeks ago. */
 export function calendar(/** @type {Api.RecoveryPoint[]} */ points, chosen, choose, back) {
-  const perDay = new Map();
-  for (const point of points) perDay.set(day(point.taken_unix_ms), (perDay.get(day(point.taken_unix_ms)) ?? 0) + 1);
+  const perDay = Map.groupBy(points, (point) => day(point.taken_unix_ms));
   const today = new Date();
   const weeks = [];
   const monday = firstDay(back);
@@ -22,8 +22,9 @@ export function calendar(/** @type {Api.RecoveryPoint[]} */ points, chosen, choo
     for (let n = 0; n < 7; n += 1) {
       const date = new Date(monday.getFullYear(), monday.getMonth(), monday.getDate() + week * 7 + n);
       const name = day(date);
-      const count = perDay.get(name) ?? 0;
-      const label = t("pointsOn", { n: count, day: date.toLocaleDateString(language, { dateStyle: "medium" }) });
+      const count = perDay.get(name)?.length ?? 0;
+      const doubts = new Set(perDay.get(name)?.flatMap(doubtWords));
+      const label = [t("pointsOn", { n: count, day: date.toLocaleDateString(language, { dateStyle: "medium" }) }), ...doubts].join(" · ");
       // The row is named after the month of its Monday, so a month that begins later names itself.
       const number = date.getDate() === 1 && n > 0 ? date.toLocaleDateString(language, { month: "short", day: "numeric" }) : date.getDate();
       cells.push(
@@ -32,7 +33,7 @@ export function calendar(/** @type {Api.RecoveryPoint[]} */ points, chosen, choo
           null,
           date > today
             ? null
-            : h("button", { type: "button", class: count ? "day has" : "day", title: label, "aria-pressed": String(name === chosen), disabled: !count, onclick: () => choose(name === chosen ? null : name) }, h("span", null, number), count > 0 && h("strong", null, `● ${count}`), h("span", { class: "unseen" }, label)),
+            : h("button", { type: "button", class: ["day", count && "has", doubts.size && "doubtful"].filter(Boolean).join(" "), title: label, "aria-pressed": String(name === chosen), disabled: !count, onclick: () => choose(name === chosen ? null : name) }, h("span", null, number), count > 0 && h("strong", null, `${doubts.size > 0 ? "⚠" : "●"} ${count}`), h("span", { class: "unseen" }, label)),
         ),
       );
     }

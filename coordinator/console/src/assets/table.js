@@ -5,7 +5,7 @@ import { compareNames } from "./format.js";
 import { frame } from "./routes.js";
 import { t } from "./texts.js";
 
-/** The order, filter and selection of the open page's tables, by label. They outlast each redraw. */
+/** The order and filter of the open page's tables, by label. They outlast each redraw. */
 const views = new Map();
 
 export function resetTables() {
@@ -21,34 +21,34 @@ export function resetTables() {
  * Columns: `main` names the row, `text` may wrap,
  * `minor` gives way in a narrow window, and a title "" holds buttons.
  * Options: `label`, unique on the page; `key(row)`; `search(row)`, the text that a filter box looks at;
- * `actions(rows)`, the buttons for the selected rows, with `name(row)` for their check boxes;
+ * `actions(rows)`, the buttons for the rows of the `selection`, with `name(row)` for their check boxes;
  * `note(row)`, what stands below a row in its whole width;
  * `order: { by, descending, change(by, descending) }` if the coordinator sorts, and then a column's `sort` is its name there.
  * @template Row
  * @param {Column<NoInfer<Row>>[]} columns
  * @param {Row[]} rows
  * @param {{ label?: string, key?: (row: Row) => unknown, search?: (row: Row) => string, actions?: (rows: Row[]) => unknown, name?: (row: Row) => unknown,
- *   note?: (row: Row) => unknown, order?: { by: string, descending: boolean, change: (by: string, descending: boolean) => void } }} options
+ *   selection?: import("./selection.js").Selection<NoInfer<Row>>, note?: (row: Row) => unknown, order?: { by: string, descending: boolean, change: (by: string, descending: boolean) => void } }} options
  */
-export function table(columns, rows, { label, key, search, actions, name = key, note, order } = {}) {
-  if (!views.has(label)) views.set(label, { by: null, descending: false, filter: "", selected: new Map() });
+export function table(columns, rows, { label, key, search, actions, selection, name = key, note, order } = {}) {
+  if (!views.has(label)) views.set(label, { by: null, descending: false, filter: "" });
   const view = views.get(label);
   const shown = columns.filter(Boolean);
   const listed = arrange(rows, view, search, !order && shown.find((column) => column.title === view.by)?.sort);
 
+  /** @type {Set<any>} */
+  const ticked = new Set(selection?.keys);
   const select = (items) => (event) => {
-    for (const item of items) event.target.checked ? view.selected.set(key(item), item) : view.selected.delete(key(item));
-    frame.redraw();
+    for (const item of items) event.target.checked ? ticked.add(key(item)) : ticked.delete(key(item));
+    selection.change([...ticked]);
   };
-  const box = (items, text) => h("td", { class: "select", "data-label": text }, h("input", { type: "checkbox", "aria-label": text, checked: items.length > 0 && items.every((item) => view.selected.has(key(item))), onchange: select(items) }));
+  const box = (items, text) => h("td", { class: "select", "data-label": text }, h("input", { type: "checkbox", "aria-label": text, checked: items.length > 0 && items.every((item) => ticked.has(key(item))), onchange: select(items) }));
   const head = shown.map((column) => heading(column, view, order));
   const noteRow = (item, content = note?.(item)) => content && h("tr", { class: "note", "data-key": `note ${key(item)}` }, actions && h("td"), h("td", { colspan: shown.length }, content));
   const body = listed.map((item) => [
     h("tr", { "data-key": key?.(item) }, actions && box([item], t("selectRow", { name: name(item) })), shown.map((column) => h("td", { class: kind(column), "data-title": column.title }, column.cell(item)))),
     noteRow(item),
   ]);
-  // What is not listed any more is not acted on.
-  const selected = actions ? listed.filter((item) => view.selected.has(key(item))) : [];
   const filter = (event) => {
     view.filter = event.target.value;
     frame.redraw();
@@ -60,7 +60,7 @@ export function table(columns, rows, { label, key, search, actions, name = key, 
     listed.length > 1 && sortMenu(shown, view, order),
     h("table", { "aria-label": label }, h("thead", null, h("tr", null, actions && box(listed, t("selectAll")), head)), h("tbody", null, body)),
     listed.length === 0 && view.filter && h("p", { class: "quiet" }, t("noRows")),
-    selected.length > 0 && h("div", { class: "selection" }, h("strong", null, t("selected", { n: selected.length })), actions(selected)),
+    actions && selection.bar(selection, { rows, listed, key, name, actions }),
   );
 }
 

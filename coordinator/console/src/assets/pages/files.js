@@ -1,89 +1,153 @@
 // Files of a recovery point: browse, search, download, restore into the VM.
 
 import { ask, query as toQuery } from "../api.js";
-import { dialog } from "../dialog.js";
 import { h } from "../dom.js";
+import { folderAddress, guestPath, letterOf, placeOn, volumeName } from "../file-places.js";
+/** @import { Place } from "../file-places.js" */
+import { intoVm, ontoHost } from "../file-restore.js";
+import { searchPoints } from "../file-search.js";
 import { showVersions } from "../file-versions.js";
 import { bytes, moment } from "../format.js";
-import { action, badge, empty, field, may, omissions, option, pageTitle, pointSelect, restoreTabs, unusualChange } from "../parts.js";
-import { address, definePage } from "../routes.js";
+/** @import { PARAMETERS } from "../parameters.js" */
+import { action, badge, empty, failure, may, pageTitle, shortId, unusualChange } from "../parts.js";
+import { doubtWords, omissions, pointSelect, restoreTabs, withAllPoints } from "../point-parts.js";
+import { address, addressWith, definePage, remember } from "../routes.js";
+import { selectionIn } from "../selection.js";
 import { table } from "../table.js";
 import { t } from "../texts.js";
 import "../texts/files.js";
 
-function below(path, name) {
-  return `${path === "/" ? "" : path}/${name}`;
+/** @typedef {typeof PARAMETERS.files} Parameters */
+/** @typedef {Partial<Api.OneOf<Api.PointFiles>> & { error?: Error }} Answer */
+
+export const files = definePage("files", {
+  async load({ vm, ...chosen }) {
+    const details = await withAllPoints(await ask("GET", `/vms/${encodeURIComponent(vm)}`));
+    const { vm: found, host_features: features } = details;
+    const points = [...details.points, ...details.ways_back];
+    const name = found?.name ?? points[0]?.vm_name ?? vm;
+
+    const pointId = chosen.point || (details.safer_point_id ?? details.latest_point_id ?? points[0]?.point_id);
+    const point = points.find((one) => one.point_id === pointId);
+    const answer = point ? await look({ ...chosen, point: pointId }) : {};
+
+    const isMachine = found?.kind === "machine";
+    const hasWriter = isMachine || Boolean(details.restoring_guest) || features.includes("guest_file_copy");
+    const runs = found?.state === "running" && hasWriter && { isMachine };
+    return { name, points, point, answer, runs, change: found?.unusual_change };
+  },
+  render({ name, points, point, answer, runs, change }, given) {
+    const heading = t("filesOf", { vm: name });
+    if (points.length === 0) return [pageTitle(heading), h("p", null, t("noPoints"))];
+
+    const parameters = pin(given, point, answer);
+    const { vm } = parameters;
+    const choose = ({ target }) => (location.hash = addressWith(parameters, { point: target.value, after: "" }));
+    const select = Object.assign(pointSelect(points, parameters.point), { onchange: choose });
+    const missing = h("p", { class: "notice warn" }, t("files.pointMissing", { id: shortId(parameters.point) }));
+
+    return [
+      pageTitle(heading, answer.entries && download(placeOn(parameters.point, answer, answer.path))),
+      restoreTabs(vm, "files", parameters.point, points),
+      change && unusualChange(change),
+      h("div", { class: "filters" }, select, point && searchForm(parameters)),
+      point ? [crumbs(parameters, answer), notes(point, answer), results(parameters, answer, runs)] : missing,
+      point && parameters.name && otherPoints(parameters, points),
+    ];
+  },
+});
+
+/** The volumes, a folder or the results of a search. A refusal leaves the choices on the page. @returns {Promise<Answer>} */
+async function look(/** @type {Partial<Parameters>} */ { point, drive, path, name, after }) {
+  const refusal = (error) => ([400, 404].includes(error.status) ? { error } : Promise.reject(error));
+  const query = toQuery({ point, volume_key: drive, path, name, after });
+  /** @type {Answer} */
+  const answer = await (name ? ask("GET", `/files/search${query}`) : ask("GET", `/files${query}`)).catch(refusal);
+
+  // With one volume, there is nothing to choose.
+  const readable = answer.volumes?.filter((volume) => volume.file_system) ?? [];
+  return readable.length === 1 ? look({ point, drive: readable[0].volume_key, path: "/" }) : answer;
 }
 
-/** "D: Data" for a volume of Windows, or else its numbers. */
-function volumeName(/** @type {{ drive?: string, disk?: number | string, volume?: string }} */ { drive, disk, volume }, label = "") {
-  return drive ? `${drive} ${label}`.trim() : t("volumeOf", { disk, volume });
+/** Writes into the address where a default, a typed drive letter or a junction has led. @returns {Parameters} */
+function pin(/** @type {Parameters} */ parameters, /** @type {Api.RecoveryPoint} */ point, /** @type {Answer} */ answer) {
+  if (!point) return parameters;
+
+  const shown = { point: point.point_id, ...(answer.entries && { drive: answer.volume_key, path: answer.path }) };
+  remember(parameters, shown);
+  return { ...parameters, ...shown };
 }
 
-/** A path as its guest writes it. */
-function guestPath({ drive = "", path = "" }) {
-  return drive ? drive + path.replaceAll("/", "\\") : path;
-}
-
-/** Where a search leads. `D:\Shares\` opens that folder, and `D:\Shares\budget` searches in it. */
-function searchPlace(/** @type {{ point: string, disk: number, volume: string, path: string }} */ { point, disk, volume, path }, typed) {
-  const [, folder, name] = typed.match(/^"?([a-z]:(?:.*[\\/])?)(.*?)"?$/i) ?? [];
-  return folder ? { point, path: folder, name } : { point, disk, volume, path, name: typed };
-}
-
-function download(place) {
-  const url = `/api/v1/files/download${toQuery(place)}`;
-  return h("a", { class: "button", href: url, download: "" }, t("download"));
-}
-
-/** Restores files of one volume into a new folder. `call()` gives the path of the call. */
-function restoreInto(places, title, fields, /** @type {() => "/files/restore" | `/hosts/${string}/files/restore`} */ call, hasAgent = false) {
-  const [{ point, disk, volume }] = places;
-  const paths = places.map((place) => place.path);
-  const folder = fields.at(-1).querySelector("input");
-  const noAcls = h("input", { type: "checkbox", name: "no_acls" });
-  const submit = async () => {
-    const { job } = await ask("POST", call(), { point, disk: Number(disk ?? 0), volume, paths, folder: folder.value.trim(), no_acls: noAcls.checked });
-    location.hash = `#/jobs/${job.job_id}`;
+function searchForm(/** @type {Parameters} */ parameters) {
+  const label = t("searchFiles");
+  const input = h("input", { type: "search", name: "search", placeholder: label, "aria-label": label, value: parameters.name });
+  const search = (event) => {
+    event.preventDefault();
+    const typed = input.value.trim();
+    // `D:\Shares\` opens that folder, and `D:\Shares\budget` searches in it.
+    const [, path, name] = typed.match(/^"?([a-z]:(?:.*[\\/])?)(.*?)"?$/i) ?? [];
+    const place = path ? { drive: "", path, name, selected: [] } : { name: typed };
+    location.hash = addressWith(parameters, { ...place, after: "" });
   };
-  const path = paths.join(", ");
-  return dialog({ title, text: hasAgent ? t("files.agentText", { path }) : t("intoVmText", { path }), content: [...fields, option(noAcls, t("files.noAcls"))], yes: t("intoVmStart"), submit });
-}
-
-const folderInput = (placeholder) => h("input", { name: "folder", required: true, autofocus: true, placeholder });
-
-/** `runs` says what gets the files, and whether an agent in it writes them. */
-function intoVm(places, runs) {
-  const title = runs.isMachine ? t("files.ontoMachine") : t("intoVm");
-  const folder = () => field(runs.isMachine ? t("files.machineFolder") : t("intoVmFolder"), folderInput(t("files.guestFolders")));
-  return action(title, () => restoreInto(places, title, [folder()], () => "/files/restore", runs.hasAgent));
-}
-
-function ontoHost(places) {
-  return action(t("files.ontoHost"), async () => {
-    const { hosts } = await ask("GET", "/hosts");
-    const host = h("select", { name: "host", required: true }, hosts.filter((one) => one.state.startsWith("up")).map((one) => h("option", { value: one.name }, one.name)));
-    const fields = [field(t("host"), host), field(t("files.hostFolder"), folderInput(hosts.some((one) => one.hypervisor === "hyperv") ? "D:\\Restored" : "/srv/restored"))];
-    return restoreInto(places, t("files.ontoHost"), fields, () => `/hosts/${encodeURIComponent(host.value)}/files/restore`);
-  });
+  return h("form", { role: "search", class: "inline", onsubmit: search }, input, h("button", { type: "submit" }, t("find")));
 }
 
 /** The folders above a place, each a link. */
-function crumbs(vm, place, drive) {
-  const { point, disk, volume, path } = place;
-  const parts = (disk && path ? path : "").split("/").filter(Boolean);
-  const link = (text, to) => [h("a", { href: address("files", { vm, ...to }) }, text), " / "];
+function crumbs(/** @type {Parameters} */ { vm, point, drive, path }, /** @type {Answer} */ answer) {
+  const link = (text, to) => [h("a", { href: folderAddress(vm, { point, ...to }) }, text), " / "];
+  const names = drive ? path.split("/").filter(Boolean) : [];
+
   return h(
     "p",
     { class: "crumbs" },
-    link(t("volumes"), { point }),
-    disk && link(volumeName({ drive, disk, volume }), { point, disk, volume, path: "/" }),
-    parts.map((part, n) => link(part, { point, disk, volume, path: `/${parts.slice(0, n + 1).join("/")}` })),
+    link(t("volumes"), {}),
+    drive ? link(answer.entries ? volumeName(answer) : letterOf(drive) || t("volume"), { drive, path: "/" }) : path,
+    names.map((name, n) => link(name, { drive, path: `/${names.slice(0, n + 1).join("/")}` })),
   );
 }
 
-function volumeTable(vm, point, /** @type {Api.GuestVolume[]} */ volumes) {
-  const open = (one) => address("files", { vm, point, disk: one.disk, volume: one.volume, path: "/" });
+function notes(/** @type {Api.RecoveryPoint} */ point, /** @type {Answer} */ answer) {
+  const doubts = doubtWords(point);
+  const sentences = [
+    doubts.length > 0 && `${t("pointToUse")}: ${doubts.join(", ")}`,
+    ...omissions(point),
+    ...(answer.doubts ?? []),
+    answer.doubt,
+    answer.trouble,
+    answer.total > answer.entries?.length && t("moreEntries", { shown: answer.entries.length, n: answer.total }),
+    answer.whole === false && t("searchEnded"),
+    answer.troubles > 0 && t("searchTroubles", { n: answer.troubles }),
+  ];
+  return sentences.filter(Boolean).map((sentence) => h("p", null, badge("warn", sentence)));
+}
+
+function results(/** @type {Parameters} */ parameters, /** @type {Answer} */ answer, runs) {
+  if (answer.error) return failure(answer.error);
+  if (answer.volumes) return answer.volumes.length > 0 ? volumeTable(parameters, answer.volumes) : empty(t("noVolumes"));
+
+  const { name, after } = parameters;
+  const pageLink = (text, to) => h("a", { class: "button", href: addressWith(parameters, { after: to }) }, text);
+  const isPart = Boolean(after || answer.next);
+  const forward = answer.next && pageLink(name ? t("files.searchOn") : t("files.nextEntries"), answer.next);
+  const pages = isPart && h("p", { class: "buttons" }, after && pageLink(t("files.firstPage"), ""), forward);
+
+  const nothing = (text) => h("p", { class: "quiet" }, text);
+  if (!answer.found) return [pages, answer.entries.length > 0 ? folderTable(parameters, answer, runs) : nothing(t("emptyFolder"))];
+  if (answer.found.length === 0) return [pages, nothing(isPart ? t("files.noneHere") : t("nothingFound"))];
+
+  // The results of a search may lie on several volumes, so they are restored one by one.
+  const rows = answer.found.map((match) => ({ entry: match, place: placeOn(parameters.point, match, match.path), text: guestPath(match.volume_key, match.path) }));
+  return [pages, entryTable(parameters.vm, rows, runs, { key: ({ place }) => place.drive + place.path })];
+}
+
+function otherPoints(/** @type {Parameters} */ { vm, point, drive, path, name }, /** @type {Api.RecoveryPoint[]} */ points) {
+  const others = points.filter((one) => one.point_id !== point);
+  const search = () => searchPoints(vm, others, { drive, path, name });
+  return others.length > 0 && h("p", null, action(t("files.searchOthers"), search));
+}
+
+function volumeTable(/** @type {Parameters} */ { vm, point }, /** @type {Api.GuestVolume[]} */ volumes) {
+  const open = (one) => address("files", { vm, point, drive: one.volume_key, path: "/" });
   const title = (one) => volumeName(one, one.file_system?.label);
   return table(
     [
@@ -97,96 +161,45 @@ function volumeTable(vm, point, /** @type {Api.GuestVolume[]} */ volumes) {
   );
 }
 
-function entryTable(vm, /** @type {(Api.FileEntry & Partial<Api.SearchMatch>)[]} */ entries, placeOf, showPath, runs) {
-  const ways = (place) => [download(place), runs && intoVm([place], runs)];
+function folderTable(/** @type {Parameters} */ parameters, /** @type {Answer} */ answer, runs) {
+  const folder = answer.path === "/" ? "" : answer.path;
+  const row = (entry) => ({ entry, place: placeOn(parameters.point, answer, `${folder}/${entry.name}`), text: entry.name });
+  // Only a whole folder shows that a ticked name is not in it.
+  const unlisted = answer.total > answer.entries.length ? parameters.selected.map((name) => row({ name })) : [];
+
+  const restores = (selected) => {
+    const places = selected.map(({ place }) => place);
+    return [runs && intoVm(places, runs.isMachine), may("admin") && ontoHost(places)];
+  };
+  return entryTable(parameters.vm, answer.entries.map(row), runs, {
+    key: ({ text }) => text,
+    selection: selectionIn(parameters, "selected", unlisted),
+    actions: (runs || may("admin")) && restores,
+  });
+}
+
+function entryTable(vm, /** @type {{ entry: Api.FileEntry, place: Place, text: string }[]} */ rows, runs, options) {
+  const ways = (place) => [download(place), runs && intoVm([place], runs.isMachine)];
   const versions = (place) => action(t("files.versions"), () => showVersions(vm, place, (one) => [ways(one), may("admin") && ontoHost([one])]));
-  const buttons = (entry) => h("span", { class: "buttons" }, entry.kind === "file" && versions(placeOf(entry)), ways(placeOf(entry)));
-  // The results of a search may lie on several volumes.
-  const actions = !showPath && (runs || may("admin")) && ((selected) => [runs && intoVm(selected.map(placeOf), runs), may("admin") && ontoHost(selected.map(placeOf))]);
-  const name = (entry) => {
-    const text = showPath ? guestPath(entry) : entry.name;
-    if (entry.kind === "directory") return h("a", { class: "name", href: address("files", { vm, ...placeOf(entry) }) }, `${text}/`);
+  const buttons = ({ entry, place }) => h("span", { class: "buttons" }, entry.kind === "file" && versions(place), ways(place));
+  const fault = ({ entry }) => entry.error || entry.unreadable;
+  const name = ({ entry, place, text }) => {
+    if (entry.kind === "directory") return h("a", { class: "name", href: folderAddress(vm, place) }, `${text}/`);
     return h("span", { class: "name" }, text, entry.target && h("span", { class: "quiet" }, ` → ${entry.target}`));
   };
   return table(
     [
-      { title: t("name"), main: true, sort: (entry) => entry.name, cell: (entry) => [name(entry), (entry.error || entry.unreadable) && h("span", { class: "next" }, badge("warn", entry.error || entry.unreadable))] },
-      { title: t("size"), number: true, sort: (entry) => entry.size_bytes ?? 0, cell: (entry) => (entry.kind === "file" ? bytes(entry.size_bytes) : "") },
-      { title: t("changed"), sort: (entry) => new Date(entry.modified ?? 0).getTime(), cell: (entry) => (entry.modified ? moment(new Date(entry.modified)) : "") },
-      { title: "", cell: (entry) => (["file", "directory"].includes(entry.kind) && !entry.error && !entry.unreadable ? buttons(entry) : null) },
+      { title: t("name"), main: true, sort: ({ entry }) => entry.name, cell: (row) => [name(row), fault(row) && h("span", { class: "next" }, badge("warn", fault(row)))] },
+      { title: t("size"), number: true, sort: ({ entry }) => entry.size_bytes ?? 0, cell: ({ entry }) => (entry.kind === "file" ? bytes(entry.size_bytes) : "") },
+      { title: t("changed"), sort: ({ entry }) => new Date(entry.modified ?? 0).getTime(), cell: ({ entry }) => (entry.modified ? moment(new Date(entry.modified)) : "") },
+      { title: "", cell: (row) => (["file", "directory"].includes(row.entry.kind) && !fault(row) ? buttons(row) : null) },
     ],
-    entries,
-    { label: t("files"), key: (entry) => JSON.stringify(placeOf(entry)), name: (entry) => entry.name, actions },
+    rows,
+    { label: t("files"), ...options },
   );
 }
 
-export const files = definePage("files", {
-  async load({ vm, ...chosen }) {
-    const { vm: found, points: backups, ways_back = [], latest_point_id, safer_point_id, host_features: features, restoring_guest } = await ask("GET", `/vms/${encodeURIComponent(vm)}`);
-    const points = [...backups, ...ways_back];
-    const name = found?.name ?? points[0]?.vm_name ?? vm;
-    if (!may("restore-operator") || points.length === 0) return { name, points };
-    const change = found?.unusual_change;
-    const place = { ...chosen, point: chosen.point || (safer_point_id ?? latest_point_id) };
-    const call = chosen.name ? "/files/search" : "/files";
-    // A mistyped drive or folder leaves the search field in place.
-    const refusal = (error) => (place.path && error.status === 400 ? { trouble: error.message } : Promise.reject(error));
-    /** @type {Api.PointFiles & { alone?: boolean }} */
-    let looked = await ask("GET", `${call}${toQuery(place)}`).catch(refusal);
-    const readable = looked.volumes?.filter((one) => one.file_system) ?? [];
-    // There is nothing to choose.
-    if (readable.length === 1) {
-      const [{ disk, volume }] = readable;
-      Object.assign(place, { disk, volume, path: "/" });
-      looked = { ...(await ask("GET", `/files${toQuery(place)}`)), alone: true };
-    }
-    // A drive letter or a junction may have led to another volume.
-    if (looked.entries) Object.assign(place, { disk: looked.disk, volume: looked.volume, path: looked.path });
-    const isMachine = found?.kind === "machine";
-    const hasAgent = isMachine || Boolean(restoring_guest);
-    return { name, points, place, looked, change, runs: found?.state === "running" && (hasAgent || features.includes("guest_file_copy")) && { isMachine, hasAgent } };
-  },
-  render({ name, points, place, looked, change, runs }, { vm }) {
-    const title = pageTitle(t("filesOf", { vm: name }));
-    if (!may("restore-operator")) return [title, h("p", null, t("notAllowed"))];
-    if (points.length === 0) return [title, h("p", null, t("noPoints"))];
-    const { point, disk, volume, path, name: wanted } = place;
-    const other = (event) => (location.hash = address("files", { vm, ...place, point: event.target.value, after: "" }));
-    const input = h("input", { type: "search", name: "search", placeholder: t("searchFiles"), "aria-label": t("searchFiles"), value: wanted ?? "" });
-    const search = (event) => {
-      event.preventDefault();
-      location.hash = address("files", { vm, ...searchPlace(place, input.value.trim()) });
-    };
-    const placeOf = (entry) =>
-      wanted ? { point, disk: entry.disk, volume: entry.volume, path: entry.path } : { point, disk, volume, path: below(looked.path, entry.name) };
-    const rows = wanted ? looked.found : looked.entries;
-    const pageLink = (text, after) => h("a", { class: "button", href: address("files", { vm, ...place, after }) }, text);
-    const isPart = Boolean(place.after || looked.next);
-    const pages = isPart && h("p", { class: "buttons" }, place.after && pageLink(t("files.firstPage"), ""), looked.next && pageLink(wanted ? t("files.searchOn") : t("files.nextEntries"), looked.next));
-    const notes = [
-      ...omissions(points.find((one) => one.point_id === point)),
-      ...(looked.doubts ?? []),
-      looked.doubt,
-      looked.trouble,
-      looked.total > rows?.length && t("moreEntries", { shown: rows.length, n: looked.total }),
-      looked.whole === false && t("searchEnded"),
-      looked.troubles > 0 && t("searchTroubles", { n: looked.troubles }),
-    ].filter(Boolean);
-    return [
-      pageTitle(t("filesOf", { vm: name }), looked.entries && download({ point, disk, volume, path })),
-      restoreTabs(vm, "files", point, points),
-      change && unusualChange(change),
-      h(
-        "div",
-        { class: "filters" },
-        Object.assign(pointSelect(points, point), { onchange: other }),
-        h("form", { role: "search", class: "inline", onsubmit: search }, input, h("button", { type: "submit" }, t("find"))),
-      ),
-      crumbs(vm, place, looked.drive ?? (disk && looked.found?.[0]?.drive)),
-      notes.map((note) => h("p", null, badge("warn", note))),
-      pages,
-      looked.volumes && (looked.volumes.length ? volumeTable(vm, point, looked.volumes) : empty(t("noVolumes"))),
-      rows && (rows.length ? entryTable(vm, rows, placeOf, Boolean(wanted), runs) : h("p", { class: "quiet" }, isPart && wanted ? t("files.noneHere") : t(wanted ? "nothingFound" : "emptyFolder"))),
-    ];
-  },
-});
+function download(/** @type {Place} */ { point, disk, volume, path }) {
+  const url = `/api/v1/files/download${toQuery({ point, disk, volume, path })}`;
+  return h("a", { class: "button", href: url, download: "" }, t("download"));
+}

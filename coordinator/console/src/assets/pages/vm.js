@@ -5,13 +5,15 @@ import { calendar, firstDay } from "../calendar.js";
 import { recoverDatabase } from "../database.js";
 import { h } from "../dom.js";
 import { filter } from "../filters.js";
-import { bytes, date, day, moment, relative } from "../format.js";
+import { bytes, date, day, instant, moment, relative } from "../format.js";
 import { jobTable, updateJob } from "../job-parts.js";
-import { action, backUp, badge, card, condition, diskName, empty, facts, filesLink, id, kindTag, may, menu, offers, omissions, pageTitle, problem, restoreLink, screenshot, streamLink, unusualChange, vmProblem, when } from "../parts.js";
+import { action, backUp, badge, card, condition, empty, facts, failure, filesLink, id, kindTag, may, me, menu, offers, pageTitle, problem, restoreLink, streamLink, unusualChange, vmProblem, when } from "../parts.js";
+import { hold, lock, remove, undelete } from "../point-actions.js";
+import { diskName, doubtTags, omissions, pointLabel, screenshot, withAllPoints } from "../point-parts.js";
 import { failOver, mayRollBack, rollbackButton } from "../remedies.js";
 /** @import { PARAMETERS } from "../parameters.js" */
 import { address, definePage } from "../routes.js";
-import { editVmPolicy } from "../policy-form.js";
+import { selectionIn } from "../selection.js";
 import { vmRecovery } from "../recovery.js";
 import { loadStatistics, statistics } from "../statistics.js";
 import { table } from "../table.js";
@@ -19,7 +21,7 @@ import { table } from "../table.js";
 import { t, word } from "../texts.js";
 import "../texts/standbys.js";
 import "../texts/vm.js";
-import { addToGroup, backUpAll, clearChange, excludeDisk, forget, hold, includeDisk, lock, pauseAll, release, remove, testRestore, undelete, verify } from "../vm-actions.js";
+import { addToGroup, backUpAll, clearChange, excludeDisk, forget, includeDisk, pauseAll, release, testRestore, verify } from "../vm-actions.js";
 import { windowCard } from "../windows.js";
 
 const POINT_ROWS = 15;
@@ -27,25 +29,33 @@ const JOB_ROWS = 8;
 
 /** Its standby, and whether that should start because the VM or its host is gone. Scoped users see no standbys. */
 async function loadStandby(/** @type {Api.Vm} */ found) {
-  const answers = found?.standby_host && (await Promise.all([ask("GET", "/standbys"), ask("GET", "/hosts")]).catch(() => null));
+  const answers = found?.standby_host && !me.scoped && (await Promise.all([ask("GET", "/standbys"), ask("GET", "/hosts")]).catch(() => null));
   if (!answers) return { standby: null, failsOver: false };
   const standby = answers[0].standbys.find((one) => [one.vm, one.active_vm].includes(found.vm));
   const isLost = found.condition === "gone" || answers[1].hosts.some((one) => one.name === found.host && !one.state.startsWith("up"));
   return { standby, failsOver: isLost && may("restore-operator") && Boolean(standby?.point_id) && ["ready", "held", "lagging", "misplaced", "orphaned"].includes(standby.state) };
 }
 
+/** What retention says of its points, and the deleted ones. Scoped users see neither. The page is shown also without them. */
+async function loadRetention(wanted) {
+  const nothing = { kept: new Map(), deleted: [], retentionError: null };
+  if (me.scoped) return nothing;
+
+  try {
+    const [kept, deleted] = await Promise.all([ask("POST", "/retention/preview", { vm: wanted }), ask("GET", `/points/deleted${toQuery({ vm: wanted })}`)]);
+    return { ...nothing, kept: new Map(kept.points.map((one) => [one.point.point_id, one])), deleted: deleted.points.filter((one) => one.state === "deleted") };
+  } catch (error) {
+    return { ...nothing, retentionError: error };
+  }
+}
+
 export const vm = definePage("vm", {
   topics: ["vms", "points", "jobs", "groups", "targets", "hosts", "standbys"],
-  async load({ vm: wanted }) {
-    // Users who are scoped to groups are not shown holds, locks and deleted points.
-    const optional = (call) => call.then(({ points }) => points, () => []);
-    const [found, numbers, kept, deleted] = await Promise.all([
-      ask("GET", `/vms/${encodeURIComponent(wanted)}`),
-      loadStatistics({ vm: wanted }),
-      optional(ask("POST", "/retention/preview", { vm: wanted })),
-      optional(ask("GET", `/points/deleted${toQuery({ vm: wanted })}`)),
-    ]);
-    return { ...found, ...numbers, ...(await loadStandby(found.vm)), kept: new Map(kept.map((one) => [one.point?.point_id, one])), deleted: deleted.filter((one) => one.state === "deleted") };
+  async load({ vm: wanted, day: chosen, back, all, selected }) {
+    const [newest, numbers, retention] = await Promise.all([ask("GET", `/vms/${encodeURIComponent(wanted)}`), loadStatistics({ vm: wanted }), loadRetention(wanted)]);
+    const reachesBack = all || chosen || back > 0 || !new Set(selected).isSubsetOf(new Set(newest.points.map((point) => point.point_id)));
+    const details = reachesBack ? await withAllPoints(newest) : newest;
+    return { ...details, ...numbers, ...retention, ...(await loadStandby(details.vm)) };
   },
   job: (data, news) => updateJob(data.jobs, news),
   render(data, parameters) {
@@ -57,7 +67,7 @@ export const vm = definePage("vm", {
     const replays = offers(found, "replay_log");
     const present = found && !["gone", "off"].includes(found.condition);
     return [
-      pageTitle([name, found && kindTag(found), " ", found && condition(found)], [data.failsOver && failOver(found.vm, "primary"), points.length > 0 && mayRollBack(found) && rollbackButton(wanted), offers(points[0], "restore_vm") && restoreLink(wanted, null, data.failsOver ? "" : "primary"), offers(points[0], "restore_files") && filesLink(wanted), replays && may("restore-operator") && action(t("restore"), () => recoverDatabase(found), { kind: "primary" }), !replays && offers(points[0], "read_stream") && streamLink(wanted, data.latest_point_id, "primary")], offers(found, "back_up") && backUp(wanted), testButton(found), moreMenu(data, wanted, present)),
+      pageTitle([name, found && kindTag(found), " ", found && condition(found)], data.failsOver && failOver(found.vm, "primary"), recoveryButtons(data, parameters), offers(found, "back_up") && backUp(wanted), testButton(found), moreMenu(data, parameters, present)),
       found?.unusual_change && changeNotice(found),
       found?.unassessed_point_id && !found.unusual_change && uncheckedNotice(found),
       found?.condition_why && h("div", { class: "notice plain" }, vmProblem(found)),
@@ -73,18 +83,36 @@ export const vm = definePage("vm", {
           hasDisks && found.compared_unix_ms > 0 && [t("compared"), when(found.compared_unix_ms)],
           ["Id", id(found.vm)],
         ]),
-      points.length > 0 && !replays && wayBack(found ?? points[0], data.latest_point_id ?? points[0].point_id, name),
+      points.length > 0 && !replays && wayBack(found ?? points[0], parameters.selected.length === 1 ? parameters.selected[0] : (data.latest_point_id ?? points[0].point_id), name),
       found && vmRecovery(found),
       found && windowCard(found),
-      h("div", { class: "cards" }, points.length > 0 && calendarCard(points, parameters), hasDisks && !onlyDisk && diskCard(found, offers(found, "exclude_disk")), found?.proof && (found.proof.result === "failed" || screenshot(found)) && testCard(found)),
-      points.length > 0 ? pointCard(data, parameters) : empty(t("noPoints"), t("noPointsNext")),
+      h("div", { class: "cards" }, points.length > 0 && calendarCard(data, parameters), hasDisks && !onlyDisk && diskCard(found, offers(found, "exclude_disk")), found?.proof && (found.proof.result === "failed" || screenshot(found)) && testCard(found)),
+      points.length === 0 && empty(t("noPoints"), t("noPointsNext")),
+      points.length + parameters.selected.length > 0 && pointCard(data, parameters),
+      data.retentionError && failure(data.retentionError),
       data.ways_back?.length > 0 && waysBackCard(data, wanted),
-      deleted.length > 0 && deletedCard(deleted),
+      deleted.length > 0 && deletedCard(deleted, parameters),
       jobs.length > 0 && card(h("a", { href: address("jobs", { vm: wanted }) }, t("latestJobs")), jobTable(jobs.slice(0, JOB_ROWS), { label: t("latestJobs"), named: false })),
       statistics(data),
     ];
   },
 });
+
+/** They begin with the ticked point, if there is one. */
+function recoveryButtons(/** @type {Api.VmDetails & { failsOver: boolean }} */ { vm: found, points, latest_point_id: latest, failsOver }, /** @type {typeof PARAMETERS.vm} */ { vm: wanted, selected }) {
+  const replays = offers(found, "replay_log");
+  const recover = replays && may("restore-operator") && action(t("restore"), () => recoverDatabase(found), { kind: "primary" });
+  if (selected.length > 1) return [recover, !replays && may("restore-operator") && h("span", { class: "quiet" }, t("vm.tickOne"))];
+
+  const [point] = selected;
+  return [
+    points.length > 0 && mayRollBack(found) && rollbackButton(wanted, point),
+    offers(points[0], "restore_vm") && restoreLink(wanted, point, failsOver ? "" : "primary"),
+    offers(points[0], "restore_files") && filesLink(wanted, point),
+    recover,
+    !replays && offers(points[0], "read_stream") && streamLink(wanted, point ?? latest, "primary"),
+  ];
+}
 
 /** Volumes, streams and logs are written by a command on the machine that needs them. */
 function wayBack(/** @type {Api.Vm | Api.RecoveryPoint} */ subject, point, name) {
@@ -107,23 +135,24 @@ function uncheckedNotice(/** @type {Api.Vm} */ { vm: key, assessment_failure: re
   return h("div", { class: "notice plain" }, problem({ what: t("vm.unchecked"), next: reason && t("vm.checkFailed", { reason }), actions: [accept] }));
 }
 
-function moreMenu(/** @type {Api.VmDetails} */ { vm: found, points }, wanted, present) {
-  const restores = (mode, text) => h("a", { href: `#/restore/${encodeURIComponent(wanted)}/${mode}` }, text);
+function moreMenu(/** @type {Api.VmDetails} */ { vm: found, points }, /** @type {typeof PARAMETERS.vm} */ { vm: wanted, selected }, present) {
+  const restores = (mode, text) => selected.length < 2 && h("a", { href: address("restore", { vm: wanted, mode, point: selected[0] }) }, text);
   return menu(t("more"), [
     offers(points[0], "restore_disk") && may("restore-operator") && [offers(points[0], "instant_recovery") && restores("instant", t("instantRecovery")), restores("disk", t("restoreDisk"))],
-    points.length > 0 && may("operator") && action(t("verify"), () => verify([points[0]])),
+    points.length > 0 && selected.length === 0 && may("operator") && !me.scoped && action(t("verify"), () => verify([points[0]])),
     offers(found, "compare") && may("operator") && [action(t("vm.fullBackup"), () => backUpAll([found], "full")), action(t("compareNow"), () => backUpAll([found], "consistency check"))],
     present && may("admin") && action(found.group_id ? t("vm.changeGroup") : t("protect"), () => addToGroup([found.vm])),
-    found?.group_id && may("admin") && action(t("policy.ofVm"), () => editVmPolicy(found)),
+    found?.group_id && may("admin") && action(t("vm.backupOptions"), async () => (await import("../policy-form.js")).editVmPolicy(found)),
     found?.group_id && may("operator") && action(found.paused_by ? t("resume") : t("pause"), () => pauseAll([found], !found.paused_by)),
     offers(found, "standby") && may("admin") && action(t("vm.addGuest"), async () => (await import("../join.js")).addGuest(found.name)),
     offers(found, "forget") && may("admin") && action(t("forget"), () => forget(found.vm)),
   ]);
 }
 
-function calendarCard(/** @type {Api.RecoveryPoint[]} */ points, /** @type {typeof PARAMETERS.vm} */ parameters) {
+function calendarCard(/** @type {Api.VmDetails} */ { points, total_points }, /** @type {typeof PARAMETERS.vm} */ parameters) {
   const { back } = parameters;
-  const hasOlder = Math.min(...points.map((point) => point.taken_unix_ms)) < firstDay(back).getTime();
+  const begin = firstDay(back).getTime();
+  const hasOlder = points.length < total_points || points.some((point) => point.taken_unix_ms < begin);
   const turn = (to, text, possible) => h("button", { type: "button", disabled: !possible, onclick: () => filter(parameters, { back: to, day: "" }) }, text);
   const turns = (back > 0 || hasOlder) && h("p", { class: "buttons" }, turn(back + 1, t("earlier"), hasOlder), turn(back - 1, t("later"), back > 0));
   return card(t("calendar"), calendar(points, parameters.day, (chosen) => filter(parameters, { day: chosen }), back), turns);
@@ -143,7 +172,7 @@ function diskCard(/** @type {Api.Vm} */ found, mayExclude) {
 }
 
 function testButton(/** @type {Api.Vm} */ found) {
-  return offers(found, "test_restore") && may("restore-operator") && action(t("vm.testNow"), () => testRestore({ vms: [{ vm: found.vm }] }, { mayBoot: offers(found, "boot_test") }));
+  return offers(found, "test_restore") && may("restore-operator") && !me.scoped && action(t("vm.testNow"), () => testRestore({ vms: [{ vm: found.vm }] }, { mayBoot: offers(found, "boot_test") }));
 }
 
 /** When the VM last passed a test restore, what its screen showed, and why the last one failed. */
@@ -158,23 +187,25 @@ function testCard(/** @type {Api.Vm} */ found) {
   );
 }
 
-function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPoint> }} */ { points, total_points, kept }, /** @type {typeof PARAMETERS.vm} */ parameters) {
+function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPoint> }} */ { vm: found, points, total_points, kept }, /** @type {typeof PARAMETERS.vm} */ parameters) {
   const { vm: wanted, day: chosen } = parameters;
   const listed = chosen ? points.filter((point) => day(point.taken_unix_ms) === chosen) : parameters.all ? points : points.slice(0, POINT_ROWS);
   const isHeld = (point) => Boolean(kept.get(point.point_id)?.held_by);
+  const selection = selectionIn(parameters, "selected", points);
   const actions = (selected) => [
-    action(t("verify"), () => verify(selected)),
-    selected.length === 1 && offers(selected[0], "test_restore") && may("restore-operator") && action(t("testRestore"), () => testRestore({ vms: [{ point_id: selected[0].point_id }] }, { mayBoot: offers(selected[0], "boot_test") })),
+    !me.scoped && action(t("verify"), () => verify(selected)),
+    selected.length === 1 && mayRollBack(found) && rollbackButton(wanted, selected[0].point_id),
+    selected.length === 1 && offers(selected[0], "test_restore") && may("restore-operator") && !me.scoped && action(t("testRestore"), () => testRestore({ vms: [{ point_id: selected[0].point_id }] }, { mayBoot: offers(selected[0], "boot_test") })),
     may("admin") && [
       !selected.every(isHeld) && action(t("action.hold"), () => hold(selected.filter((point) => !isHeld(point)))),
       selected.some(isHeld) && action(t("remedy.release"), () => release(selected.filter(isHeld))),
       action(t("action.lock"), () => lock(selected)),
-      action(t("delete"), () => remove(selected)),
+      action(t("delete"), async () => (await remove(selected)) && selection.change([])),
     ],
   ];
   /** @type {Column<Api.RecoveryPoint>[]} */
   const columns = [
-    { title: t("taken"), main: true, sort: (point) => point.taken_unix_ms, cell: (point) => h("span", { class: "whole", title: relative(point.taken_unix_ms) }, moment(point.taken_unix_ms)) },
+    { title: t("taken"), main: true, sort: (point) => point.taken_unix_ms, cell: (point) => h("span", { class: "whole", title: relative(point.taken_unix_ms) }, instant(point.taken_unix_ms)) },
     offers(points[0], "restore_disk") && { title: t("kind"), sort: (point) => point.kind, cell: (point) => `${word("backup", point.kind)}, ${word("level", point.consistency)}` },
     { title: t("state"), text: true, cell: (point) => pointState(point, kept.get(point.point_id)) },
     { title: t("read"), number: true, minor: true, sort: (point) => point.stats?.read_bytes ?? 0, cell: (point) => bytes(point.stats?.read_bytes) },
@@ -185,9 +216,8 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
   return card(
     t("vm.points"),
     may("admin") && h("p", { class: "quiet" }, t("vm.pointsHint")),
-    table(columns, listed, { label: t("vm.points"), key: (point) => point.point_id, name: (point) => moment(point.taken_unix_ms), actions: may("operator") && actions }),
-    listed.length < points.length && h("p", null, h("button", { type: "button", class: "flat", onclick: () => filter(parameters, { day: "", all: true }) }, t("showAll", { n: points.length }))),
-    points.length < total_points && h("p", { class: "quiet" }, t("vm.morePoints", { n: points.length, total: total_points })),
+    table(columns, listed, { label: t("vm.points"), key: (point) => point.point_id, name: pointLabel, selection, actions: may(me.scoped ? "restore-operator" : "operator") && actions }),
+    listed.length < total_points && h("p", null, h("button", { type: "button", class: "flat", onclick: () => filter(parameters, { day: "", all: true }) }, t("showAll", { n: total_points }))),
   );
 }
 
@@ -196,8 +226,8 @@ function waysBackCard(/** @type {Api.VmDetails} */ { vm: found, ways_back: point
   const holding = (/** @type {Api.RecoveryPoint} */ point) => (point.hold ? action(t("remedy.release"), () => release([point])) : action(t("action.hold"), () => hold([point])));
   /** @type {Column<Api.RecoveryPoint>[]} */
   const columns = [
-    { title: t("taken"), main: true, cell: (point) => h("a", { class: "whole", href: `#/jobs/${point.way_back_of}` }, moment(point.taken_unix_ms)) },
-    { title: t("state"), text: true, cell: (point) => [pointState(point, null), point.hold && h("span", { class: "tag", title: point.hold }, t("vm.held"))] },
+    { title: t("taken"), main: true, cell: (point) => h("a", { class: "whole", href: `#/jobs/${point.way_back_of}` }, instant(point.taken_unix_ms)) },
+    { title: t("state"), text: true, cell: (point) => pointState(point, null) },
     { title: "Id", minor: true, cell: (point) => id(point.point_id) },
     { title: "", cell: (point) => h("span", { class: "buttons" }, mayRollBack(found) && rollbackButton(wanted, point.point_id), restoreLink(wanted, point.point_id), filesLink(wanted, point.point_id), may("admin") && holding(point)) },
   ];
@@ -215,9 +245,10 @@ function pointState(/** @type {Api.RecoveryPoint} */ point, /** @type {Api.Retai
     const locked = one.immutable_until_unix_ms > Date.now() ? t("vm.lockedUntil", { day: date(one.immutable_until_unix_ms) }) : null;
     return tag(`${one.target}: ${word("copy", one.state)}`, locked, one.state === "damaged" ? "bad" : "");
   };
+  const holder = kept ? [kept.held_by, kept.held_why].filter(Boolean).join(": ") : !point.hold_is_lock && point.hold;
   const tags = [
-    point.change_warning && tag(t("mayBeEncrypted"), point.change_warning, "bad"),
-    kept?.held_by && tag(t("vm.held"), [kept.held_by, kept.held_why].filter(Boolean).join(": ")),
+    doubtTags(point),
+    holder && tag(t("vm.held"), holder),
     kept?.locked_until_unix_ms > Date.now() && tag(t("vm.lockedUntil", { day: date(kept.locked_until_unix_ms) })),
     kept?.state === "expires" && tag(t("vm.expires")),
     (point.offsite_copies ?? []).map(copy),
@@ -228,15 +259,16 @@ function pointState(/** @type {Api.RecoveryPoint} */ point, /** @type {Api.Retai
   return [faults.filter(Boolean).map((fault) => problem({ level: "bad", ...fault })), flaws.map((what) => problem({ level: "warn", what })), tags];
 }
 
-function deletedCard(/** @type {Api.RetainedPoint[]} */ deleted) {
+function deletedCard(/** @type {Api.RetainedPoint[]} */ deleted, /** @type {typeof PARAMETERS.vm} */ parameters) {
   /** @type {Column<Api.RetainedPoint>[]} */
   const columns = [
-    { title: t("taken"), main: true, cell: (one) => moment(one.point.taken_unix_ms) },
+    { title: t("taken"), main: true, cell: (one) => pointLabel(one.point) },
     { title: t("vm.deletedBy"), cell: (one) => one.deleted_by },
     { title: t("when"), cell: (one) => when(one.deleted_unix_ms) },
     { title: t("vm.removedAfter"), cell: (one) => moment(one.removed_after_unix_ms) },
     { title: "", cell: (one) => may("admin") && action(t("action.undelete"), () => undelete([one.point])) },
   ];
-  const actions = may("admin") && ((selected) => action(t("action.undelete"), () => undelete(selected.map((one) => one.point))));
-  return card(t("vm.deleted"), table(columns, deleted, { label: t("vm.deleted"), key: (one) => one.point.point_id, name: (one) => moment(one.point.taken_unix_ms), actions }));
+  const selection = selectionIn(parameters, "deleted");
+  const actions = may("admin") && ((selected) => action(t("action.undelete"), () => undelete(selected.map((one) => one.point)).then(() => selection.change([]))));
+  return card(t("vm.deleted"), table(columns, deleted, { label: t("vm.deleted"), key: (one) => one.point.point_id, name: (one) => pointLabel(one.point), selection, actions }));
 }

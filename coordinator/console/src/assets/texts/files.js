@@ -4,6 +4,7 @@ import { addTexts } from "../texts.js";
 
 addTexts({
   "files.ontoHost": ["Restore onto a host", "Auf einen Host wiederherstellen", "恢复到主机"],
+  "files.hostText": ["{path} is copied into a new folder below this one. Nothing is replaced.", "{path} wird in einen neuen Ordner unterhalb dieses Ordners kopiert. Nichts wird ersetzt.", "{path} 将复制到此文件夹下的新文件夹中，不会替换任何文件。"],
   "files.hostFolder": ["Folder on the host", "Ordner auf dem Host", "主机上的文件夹"],
   filesOf: ["Files of {vm}", "Dateien von {vm}", "{vm} 的文件"],
   volumes: ["Volumes", "Volumes", "卷"],
@@ -31,6 +32,11 @@ addTexts({
   "files.firstPage": ["Back to the first page", "Zurück zur ersten Seite", "返回第一页"],
   "files.noneHere": ["This part of the search has no matches.", "Dieser Teil der Suche hat keine Treffer.", "此部分搜索没有匹配项。"],
   searchTroubles: ["{n} folders could not be searched", "{n} Ordner ließen sich nicht durchsuchen", "{n} 个文件夹无法搜索"],
+  "files.pointMissing": ["Recovery point {id} no longer exists. Choose another one.", "Der Wiederherstellungspunkt {id} existiert nicht mehr. Wählen Sie einen anderen.", "恢复点 {id} 已不存在，请选择其他恢复点。"],
+  "files.searchOthers": ["Search the other recovery points", "In den anderen Punkten suchen", "搜索其他恢复点"],
+  "files.searchOf": ["{name} in the other recovery points", "{name} in den anderen Wiederherstellungspunkten", "其他恢复点中的 {name}"],
+  "files.searchProgress": ["{done} of {n} searched", "{done} von {n} durchsucht", "已搜索 {done} 个，共 {n} 个"],
+  "files.searchResult": ["Found in {hits} of {n} other recovery {n|point|points}.", "In {hits} von {n} anderen Punkten gefunden.", "在其他 {n} 个恢复点中的 {hits} 个里找到。"],
   "files.versions": ["Versions", "Versionen", "版本"],
   "files.versionsOf": ["Versions of {path}", "Versionen von {path}", "{path} 的版本"],
   "files.inPoints": ["Recovery point", "Wiederherstellungspunkt", "恢复点"],
