@@ -6,7 +6,7 @@ import { h } from "../dom.js";
 import { text } from "../form.js";
 import { moment } from "../format.js";
 import { manualLink } from "../manual.js";
-import { action, badge, may, me, pageTitle, problem, prose, when } from "../parts.js";
+import { action, badge, may, me, pageTitle, problem, when } from "../parts.js";
 import { remedyButtons } from "../remedies.js";
 import { definePage, frame } from "../routes.js";
 import { t } from "../texts.js";
@@ -47,11 +47,9 @@ function approvalButtons(/** @type {Api.PendingApproval} */ { id, what, obstacle
 
 /** An administrator has buttons in the place of the alarm's command. */
 function approvalAdvice(/** @type {Api.PendingApproval} */ request) {
-  return [
-    t("alarms.lapses", { asked: moment(request.asked_unix_ms), end: moment(request.expires_unix_ms) }),
-    " ",
-    request.is_own ? t("alarms.ownRequest") : prose(request.obstacle),
-  ];
+  const times = t("alarms.lapses", { asked: moment(request.asked_unix_ms), end: moment(request.expires_unix_ms) });
+  const obstacle = request.is_own ? t("alarms.ownRequest") : request.obstacle;
+  return obstacle ? `${times} ${obstacle}` : times;
 }
 
 function row(/** @type {Api.Alarm} */ alarm, /** @type {Api.PendingApproval[]} */ requests) {
@@ -73,8 +71,9 @@ export const alarms = definePage("alarms", {
   topics: ["alarms", "vms", "hosts", "jobs", "receivers"],
   async load() {
     // Without a leader, only the alarms have an answer.
-    const further = may("admin") ? [ask("GET", "/alerts"), ask("GET", "/approvals")] : [];
-    return Object.assign(...(await Promise.all([ask("GET", "/alarms"), ...further.map((answer) => answer.catch(() => ({})))])));
+    const orNothing = (answer) => answer.catch(() => ({}));
+    const further = may("admin") ? [ask("GET", "/alerts"), ask("GET", "/approvals")].map(orNothing) : [];
+    return Object.assign(...(await Promise.all([ask("GET", "/alarms"), ...further])));
   },
   render({ alarms: all, receivers, requests = [] }) {
     const open = all.filter((alarm) => !alarm.acknowledged);
