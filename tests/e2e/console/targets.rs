@@ -83,6 +83,9 @@ async fn a_target_is_added_filled_by_a_policy_and_removed_by_clicking() {
     browser.press("Cancel").await;
     browser.select("nas").await;
     browser.press("Save").await;
+    let question = browser.shows("Reduce the protection?").await;
+    assert!(question.contains("Shorter retention") && !question.contains(&warning), "{question}");
+    browser.press("Apply the change").await;
     browser.shows("Run now").await;
     browser.visit("targets/nas");
     browser.shows("prod-nas").await;
