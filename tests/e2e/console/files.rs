@@ -102,7 +102,7 @@ async fn a_volume_is_followed_through_points_in_which_its_disk_has_another_numbe
     picture(&browser, "search-points");
     is_open_to_all(&browser, "search in other points");
     browser.click("//dialog//li/a").await;
-    browser.click("//main//td[.='/Shares/scratch.txt']").await;
+    browser.click("//main//td/span[.='/Shares/scratch.txt']").await;
     assert_eq!(chosen_point(&browser), older);
 
     // The point is deleted below the open page.

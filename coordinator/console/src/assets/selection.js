@@ -47,6 +47,6 @@ function selectionBar({ keys, change, unlisted }, { rows, listed, key, name, act
     hidden.length > 0 && h("span", null, t("selectedUnlisted", { n: hidden.length, names })),
     goneCount > 0 && h("strong", { role: "status" }, t("selectedGone", { n: goneCount })),
     selected.length > 0 && actions(selected),
-    h("button", { type: "button", class: "flat", onclick: () => change([]) }, t("selectNone")),
+    h("button", { type: "button", class: "flat", "data-key": "clear", onclick: () => change([]) }, t("selectNone")),
   );
 }

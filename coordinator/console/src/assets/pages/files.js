@@ -136,7 +136,7 @@ function results(/** @type {Parameters} */ parameters, /** @type {Answer} */ ans
   if (answer.found.length === 0) return [pages, nothing(isPart ? t("files.noneHere") : t("nothingFound"))];
 
   // The results of a search may lie on several volumes, so they are restored one by one.
-  const rows = answer.found.map((match) => ({ entry: match, place: placeOn(parameters.point, match, match.path), text: guestPath(match.volume_key, match.path) }));
+  const rows = answer.found.map((match) => ({ entry: match, place: placeOn(parameters.point, match, match.path), text: guestPath(match.volume_key, match.path), note: !match.drive && volumeName(match) }));
   return [pages, entryTable(parameters.vm, rows, runs, { key: ({ place }) => place.drive + place.path })];
 }
 
@@ -178,7 +178,7 @@ function folderTable(/** @type {Parameters} */ parameters, /** @type {Answer} */
   });
 }
 
-function entryTable(vm, /** @type {{ entry: Api.FileEntry, place: Place, text: string }[]} */ rows, runs, options) {
+function entryTable(vm, /** @type {{ entry: Api.FileEntry, place: Place, text: string, note?: string }[]} */ rows, runs, options) {
   const ways = (place) => [download(place), runs && intoVm([place], runs.isMachine)];
   const versions = (place) => action(t("files.versions"), () => showVersions(vm, place, (one) => [ways(one), may("admin") && ontoHost([one])]));
   const buttons = ({ entry, place }) => h("span", { class: "buttons" }, entry.kind === "file" && versions(place), ways(place));
@@ -189,7 +189,7 @@ function entryTable(vm, /** @type {{ entry: Api.FileEntry, place: Place, text: s
   };
   return table(
     [
-      { title: t("name"), main: true, sort: ({ entry }) => entry.name, cell: (row) => [name(row), fault(row) && h("span", { class: "next" }, badge("warn", fault(row)))] },
+      { title: t("name"), main: true, sort: ({ entry }) => entry.name, cell: (row) => [name(row), row.note && h("small", { class: "quiet next" }, row.note), fault(row) && h("span", { class: "next" }, badge("warn", fault(row)))] },
       { title: t("size"), number: true, sort: ({ entry }) => entry.size_bytes ?? 0, cell: ({ entry }) => (entry.kind === "file" ? bytes(entry.size_bytes) : "") },
       { title: t("changed"), sort: ({ entry }) => new Date(entry.modified ?? 0).getTime(), cell: ({ entry }) => (entry.modified ? moment(new Date(entry.modified)) : "") },
       { title: "", cell: (row) => (["file", "directory"].includes(row.entry.kind) && !fault(row) ? buttons(row) : null) },
