@@ -1,5 +1,6 @@
 //! The forms and previews of targets, copy policies, copies and receivers.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use outrider_api as api;
@@ -20,15 +21,17 @@ const ROW_COUNT: &str = "document.querySelectorAll('[aria-label=Copies] tbody tr
 struct Scene {
     fabric: Fabric,
     browser: Browser,
+    console: SocketAddr,
 }
 
 impl Scene {
     async fn logged_in(mut fabric: Fabric) -> Self {
         let password = user(&fabric, "Ann", "admin").await;
         let browser = Browser::open(1280, 900, false);
-        log_in(&browser, console(&mut fabric, 0).await, "Ann", &password).await;
+        let console = console(&mut fabric, 0).await;
+        log_in(&browser, console, "Ann", &password).await;
 
-        Self { fabric, browser }
+        Self { fabric, browser, console }
     }
 
     /// Runs a command whose words are separated by spaces, as a colleague would.
@@ -102,6 +105,7 @@ async fn each_change_of_a_target_does_what_was_shown_once() {
     edit_the_target(&scene).await;
     add_and_edit_a_policy(&scene).await;
     turn_the_pages(&scene).await;
+    open_it_on_a_phone(&scene).await;
     retrieve_a_copy(&scene).await;
     delete_copies_that_a_search_hides(&scene).await;
     fail_a_test(&scene).await;
@@ -161,6 +165,20 @@ async fn turn_the_pages(scene: &Scene) {
     scene.until("the oldest copy is listed", &format!("{ROW_COUNT} == 1")).await;
     browser.press("Previous").await;
     scene.until("both copies are listed", &format!("{ROW_COUNT} == 2")).await;
+}
+
+async fn open_it_on_a_phone(scene: &Scene) {
+    let password = user(&scene.fabric, "Bea", "admin").await;
+    let phone = Browser::open_in("de", 390, 1900, false);
+    phone.go(&format!("https://{}/#/targets/nas", scene.console));
+    phone.fill("name", "Bea").await;
+    phone.fill("password", &password).await;
+    phone.press("Anmelden").await;
+
+    phone.click("//table[@aria-label='Kopien']//tbody//input").await;
+    phone.shows("1 ausgewählt").await;
+    picture(&phone, "target-phone");
+    assert!(phone.fits_its_window());
 }
 
 async fn retrieve_a_copy(scene: &Scene) {
