@@ -4,7 +4,7 @@ import { ask } from "./api.js";
 import { lossWarnings } from "./copy-loss.js";
 import { confirm } from "./dialog.js";
 import { h } from "./dom.js";
-import { moment } from "./format.js";
+import { instant } from "./format.js";
 import { badge, failure, prose } from "./parts.js";
 import { t } from "./texts.js";
 import "./texts/copy-loss.js";
@@ -46,7 +46,7 @@ function lostPoints(/** @type {Api.LostPoints} */ { vm_name: vm, target, count, 
     h(
       "ul",
       null,
-      times.map((at) => h("li", null, moment(at))),
+      times.map((at) => h("li", null, instant(at))),
       others,
     ),
   );
