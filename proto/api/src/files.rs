@@ -287,7 +287,7 @@ pub struct FileRestorePlan {
     pub point: RecoveryPoint,
     /// Of the VM or machine, as it is named now.
     pub vm_name: String,
-    /// An agent writes the files, with their owners, permissions and times. Otherwise the
-    /// hypervisor copies them, and they get the permissions of their folder.
+    /// An agent writes the files, with their permissions and times. Otherwise the hypervisor copies
+    /// them, and they get the permissions of their folder.
     pub keeps_permissions: bool,
 }
