@@ -1,5 +1,6 @@
 // The plan beside a form. It follows the form, and the form can start only what it shows.
 
+import { h } from "./dom.js";
 import { latest } from "./form.js";
 import { t } from "./texts.js";
 
@@ -33,6 +34,8 @@ export function livePlan({ read, preview, show }) {
   return {
     /** Call it after each change of the form, with a pause if a person is typing. */
     replan,
+    /** Stands below obstacles, which a person may have removed elsewhere. */
+    checkAgain: () => h("p", null, h("button", { type: "button", onclick: () => replan() }, t("preview.checkAgain"))),
     /** Resolves when the plan of the present form is shown. */
     settled: refresh.flush,
     /** The answer on the page; undefined while it is outdated, and after an error. */

@@ -20,7 +20,8 @@ export function planDialog({ read = () => null, preview, describe, send, content
     // The dialog then asks whether its button is blocked.
     outcome.dispatchEvent(new Event("input", { bubbles: true }));
   };
-  const show = ({ answer = null, error = null }) => display(error ? failure(error) : answer && describe(answer));
+  const show = ({ answer = null, error = null }) =>
+    display(error ? [failure(error), plan.checkAgain()] : answer && describe(answer));
   const plan = livePlan({ read, preview, show });
 
   let planned;

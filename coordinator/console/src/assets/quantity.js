@@ -4,12 +4,12 @@ import { ask, query } from "./api.js";
 import { confirm } from "./dialog.js";
 import { fill, h } from "./dom.js";
 import { latest, part } from "./form.js";
+import { rateText } from "./rates.js";
 import { field } from "./parts.js";
 import { t } from "./texts.js";
 import "./texts/quantity.js";
 
 const TYPING_PAUSE_MS = 300;
-const MBIT = 125000;
 /** Milliseconds, bytes or bytes a second in each unit that a label can name. */
 const UNITS = { min: 60000, h: 3600000, d: 86400000, GiB: 2 ** 30, "MiB/s": 2 ** 20 };
 
@@ -20,8 +20,8 @@ const UNITS = { min: 60000, h: 3600000, d: 86400000, GiB: 2 ** 30, "MiB/s": 2 **
  */
 export function quantity(path, label, value, { unit, hint = null, placeholder = "" }) {
   const setting = path.split(".").at(-1);
-  const isInMbit = unit === "MiB/s" && value % 2 ** 20 > 0 && value % MBIT === 0;
-  const first = isInMbit ? `${value / MBIT} Mbit/s` : value ? String(Number((value / UNITS[unit]).toPrecision(7))) : "";
+  const isOddRate = unit === "MiB/s" && value % UNITS[unit] > 0;
+  const first = isOddRate ? rateText(value) : value ? String(Number((value / UNITS[unit]).toPrecision(7))) : "";
   const input = h("input", { name: path, autocomplete: "off", spellcheck: "false", placeholder, value: first });
   const meaning = h("small", { role: "status" });
 

@@ -50,6 +50,7 @@ export function diskForm(/** @type {RestoreSubject} */ subject, /** @type {Resto
     show({ answer, error }) {
       const hint = h("p", { class: "quiet" }, t(attach.checked ? "restore.nameVm" : "restore.nameFolder"));
       fill(plan, error ? failure(error) : answer ? planned(answer.plan) : hint);
+      if (error?.status !== undefined) plan.append(live.checkAgain());
       button.disabled = !answer;
     },
   });

@@ -104,6 +104,7 @@ export function vmForm(/** @type {RestoreSubject} */ subject, /** @type {Restore
       plannedHost = answer?.plan.host ?? plannedHost;
       risks.offer(answer ? [answer.plan] : []);
       fill(plan, answer ? planned(answer.plan, instant) : failure(error));
+      if (error?.status !== undefined || answer?.plan.obstacles.length > 0) plan.append(live.checkAgain());
       update();
     },
   });

@@ -57,7 +57,7 @@ export async function rollBack(wanted, pointId = null) {
       fill(plan, answer ? planned(answer.plan) : failure(error));
       // Some obstacles advise a restore instead.
       const restorePage = address("restore", { vm: wanted, point: point.value });
-      if (point.value && isBlocked()) plan.append(h("a", { href: restorePage }, t("restore")));
+      if (point.value && isBlocked()) plan.append(live.checkAgain(), h("a", { href: restorePage }, t("restore")));
       plan.dispatchEvent(new Event("input", { bubbles: true }));
     },
   });

@@ -123,7 +123,12 @@ export async function operate(operation, name, selection) {
 
     const context = { operation, points: point?.points ?? [], isAlone: plans.length === 1 };
     const needsPoint = !point && keys.includes("point_id") && h("p", null, t("standby.needsPoint"));
-    fill(plan, plans.map((one) => planOf(one, context)), verdictOf(answer), needsPoint);
+    fill(
+      plan,
+      plans.map((one) => planOf(one, context)),
+      verdictOf(answer),
+      needsPoint,
+    );
   };
   const live = livePlan({
     read,
@@ -131,6 +136,7 @@ export async function operate(operation, name, selection) {
     show({ answer, error }) {
       if (answer) showPlans(answer);
       else fill(plan, failure(error));
+      if (!answer?.plans.every((one) => one.is_possible)) plan.append(live.checkAgain());
       updateButton();
     },
   });

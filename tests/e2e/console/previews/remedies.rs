@@ -47,7 +47,7 @@ impl<'t> Question<'t> {
         assert_eq!(changes_by_ann(fabric), changes);
     }
 
-    async fn is_done_once(self, fabric: &Fabric) {
+    async fn confirm_twice(self, fabric: &Fabric) {
         let changes = changes_by_ann(fabric);
         self.type_name().await;
         self.browser.confirm_twice(CONFIRM).await;
@@ -87,12 +87,12 @@ async fn retention(fabric: &Fabric, browser: &Browser, point: &str) {
     let question = Question::open(browser, "accept_retention", "group=short").await;
     done(fabric, &["group", "edit", "short", "--keep-last", "2"]);
     question.is_refused_for(fabric, "Retention").await;
-    question.is_done_once(fabric).await;
+    question.confirm_twice(fabric).await;
 
     let question = Question::open(browser, "release_point", &format!("point={point}")).await;
     done(fabric, &["point", "hold", point, "--why", "lawsuit"]);
     question.is_refused_for(fabric, "lawsuit").await;
-    question.is_done_once(fabric).await;
+    question.confirm_twice(fabric).await;
 }
 
 async fn copy_stop(fabric: &Fabric, browser: &Browser) {
@@ -103,7 +103,7 @@ async fn copy_stop(fabric: &Fabric, browser: &Browser) {
     let question = Question::open(browser, "confirm_copy_stop", "target=nas").await;
     done(fabric, &["group", "edit", "short", "--vm", "other", "--move", "--reduce-protection"]);
     question.is_refused_for(fabric, "other – is now included").await;
-    question.is_done_once(fabric).await;
+    question.confirm_twice(fabric).await;
 }
 
 async fn group_edits(fabric: &Fabric, browser: &Browser) {
@@ -111,7 +111,7 @@ async fn group_edits(fabric: &Fabric, browser: &Browser) {
         let question = Question::open(browser, action, "group=short vm=other").await;
         done(fabric, &["group", "edit", "short", "--remarks", action]);
         question.is_refused_for(fabric, action).await;
-        question.is_done_once(fabric).await;
+        question.confirm_twice(fabric).await;
     }
 }
 
@@ -119,9 +119,9 @@ async fn whole_fabric(fabric: &Fabric, browser: &Browser) {
     let question = Question::open(browser, "confirm_recovery", "").await;
     done(fabric, &["group", "create", "late", "--match", "late*"]);
     question.is_refused_for(fabric, "late").await;
-    question.is_done_once(fabric).await;
+    question.confirm_twice(fabric).await;
 
-    Question::open(browser, "confirm_clock", "").await.is_done_once(fabric).await;
+    Question::open(browser, "confirm_clock", "").await.confirm_twice(fabric).await;
 }
 
 async fn single_vms(fabric: &Fabric, browser: &Browser) {
@@ -129,12 +129,12 @@ async fn single_vms(fabric: &Fabric, browser: &Browser) {
     fabric.lab.delete_vm("other").await.expect("deleted");
     await_condition(fabric, "other", "gone").await;
     question.is_refused_for(fabric, "no → yes").await;
-    question.is_done_once(fabric).await;
+    question.confirm_twice(fabric).await;
 
     let with_tpm = VmSetup { tpm: true, ..VmSetup::default() };
     fabric.lab.set_up_vm("new", with_tpm).await.expect("set up");
     fabric.operator.backed_up("new", BackupKind::Full).await;
-    Question::open(browser, "confirm_guardians", "vm=new").await.is_done_once(fabric).await;
+    Question::open(browser, "confirm_guardians", "vm=new").await.confirm_twice(fabric).await;
 }
 
 async fn empty_node(fabric: &mut Fabric, browser: &Browser) {
@@ -146,7 +146,7 @@ async fn empty_node(fabric: &mut Fabric, browser: &Browser) {
     browser.press("Cancel").await;
 
     start_without(fabric, &folder).await;
-    Question::open(browser, "accept_empty_node", "node=s1").await.is_done_once(fabric).await;
+    Question::open(browser, "accept_empty_node", "node=s1").await.confirm_twice(fabric).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -179,5 +179,5 @@ async fn a_vm_inherits_the_history_and_the_group_that_were_shown() {
     let question = Question::open(&browser, "inherit_history", &arguments).await;
     done(&fabric, &["group", "create", "late", "--vm", &former, "--every", "0s"]);
     question.is_refused_for(&fabric, "late").await;
-    question.is_done_once(&fabric).await;
+    question.confirm_twice(&fabric).await;
 }

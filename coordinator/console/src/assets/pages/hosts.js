@@ -9,6 +9,7 @@ import { GUEST_PREFIX, addGuest, addHosts, guestVmField, openTokens, replaceHost
 import { action, badge, card, empty, facts, may, option, pageTitle, problem, vmName, when } from "../parts.js";
 import { planDialog } from "../plan-dialog.js";
 import { quantity } from "../quantity.js";
+import { rateText } from "../rates.js";
 import { address, definePage, frame } from "../routes.js";
 import { selectionIn } from "../selection.js";
 import { table } from "../table.js";
@@ -33,7 +34,7 @@ function jobCounts(/** @type {Api.Host} */ { jobs, jobs_pending: waiting }) {
 }
 
 function limits(/** @type {Api.Host} */ { backup_limit: backups, restore_limit: restores, job_limit: jobs }) {
-  const set = [backups && t("hosts.backupRate", { bytes: bytes(backups) }), restores && t("hosts.restoreRate", { bytes: bytes(restores) }), jobs && t("hosts.jobCount", { n: jobs })];
+  const set = [backups && t("hosts.backupRate", { rate: rateText(backups) }), restores && t("hosts.restoreRate", { rate: rateText(restores) }), jobs && t("hosts.jobCount", { n: jobs })];
   return set.filter(Boolean).join(" · ") || h("span", { class: "quiet" }, t("none"));
 }
 

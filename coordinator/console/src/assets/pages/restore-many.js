@@ -142,6 +142,7 @@ function form(/** @type {ReturnType<typeof choices>} */ { panel, ticked, points,
       // A lost VM that is back could only be replaced.
       risks.offer(place() === "replace" ? rows : rows.filter((row) => row.state !== "there"));
       fill(plan, error ? failure(error) : answer ? planOfMany(answer.plan, rowButtons) : hint);
+      if (error || rows.some((row) => row.state === "blocked")) plan.append(live.checkAgain());
       button.disabled = due.length === 0;
       button.className = place() === "replace" ? "danger" : "primary";
       button.textContent = t("restore.startMany", { n: due.length });

@@ -26,6 +26,7 @@ addTexts({
   logOut: ["Log out", "Abmelden", "退出登录"],
   loading: ["Loading", "Wird geladen", "正在加载"],
   notLoggedOut: ["You may still be logged in.", "Sie sind möglicherweise noch angemeldet.", "您可能仍处于登录状态。"],
+  "preview.checkAgain": ["Check again", "Erneut prüfen", "重新检查"],
   "preview.pending": ["The plan is not ready yet. Confirm it when it is shown.", "Der Plan ist noch nicht fertig. Bestätigen Sie ihn, sobald er angezeigt wird.", "计划尚未就绪。请在显示后确认。"],
   noAnswer: ["This coordinator did not answer. Check the connection, and try again.", "Dieser Koordinator hat nicht geantwortet. Prüfen Sie die Verbindung und versuchen Sie es erneut.", "此协调器没有响应。请检查连接后重试。"],
   outcomeUnknown: [
