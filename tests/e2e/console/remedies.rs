@@ -119,10 +119,7 @@ async fn a_message_names_the_controls_of_the_console_instead_of_options() {
 
     for (message, shown) in [
         ("leave out --power-on", "leave out Start them afterwards"),
-        (
-            "choose another --name",
-            "choose another Names of the new VMs (* is the name of the original)",
-        ),
+        ("choose another --name", "choose another Name pattern"),
         (
             "turn it off with --stop-at-end=false",
             "turn it off with Stop backups when the window closes unticked",

@@ -46,6 +46,13 @@ export function scopeChoice(/** @type {Api.Group[]} */ groups, /** @type {string
       h("div", { class: groups.length > MAX_UNSCROLLED && "tree" }, options),
     ),
     read: () => (all.checked ? null : boxes.filter((box) => box.checked).map((box) => box.value)),
+    /** Ticks what another person has added since `before`, and unticks what was removed. */
+    takeIn(/** @type {string[]} */ before, /** @type {string[]} */ now, isUnchanged) {
+      if (isUnchanged) all.checked = now.length === 0;
+      for (const [place, { name }] of groups.entries()) {
+        if (before.includes(name) !== now.includes(name)) boxes[place].checked = !all.checked && now.includes(name);
+      }
+    },
   };
 }
 
@@ -91,16 +98,17 @@ async function report(/** @type {Api.AccessWithdrawal} */ withdrawal) {
 
 /** Role and groups. Only what was changed is sent, so a scope of deleted groups stays a scope. */
 export async function editUser(name) {
-  const [{ opened, user }, { groups }] = await Promise.all([open(name), ask("GET", "/groups")]);
+  const [first, { groups }] = await Promise.all([open(name), ask("GET", "/groups")]);
+  let { opened, user } = first;
   const role = roleChoice(user.role);
   const scope = scopeChoice(groups, user.groups);
-  const firstScope = JSON.stringify(scope.read());
   const tokens = tokenChoice();
+  const hasOtherScope = () => JSON.stringify(scope.read()) !== JSON.stringify(scopeChoice(groups, user.groups).read());
 
   /** @returns {Api.UserChanges} */
   const read = () => ({
     ...(role.read() !== user.role && { role: role.read() }),
-    ...(JSON.stringify(scope.read()) !== firstScope && { groups: scope.read(), all_groups: !scope.read() }),
+    ...(hasOtherScope() && { groups: scope.read(), all_groups: !scope.read() }),
     ...tokens.read(),
   });
   const preview = async (/** @type {Api.UserChanges} */ changes) => {
@@ -114,6 +122,18 @@ export async function editUser(name) {
     tokens.describe(withdrawal),
   ];
 
+  const takeInChanges = async () => {
+    const now = await open(name);
+    if (role.read() === user.role) role.element.querySelector("select").value = now.user.role;
+    scope.takeIn(user.groups, now.user.groups, !hasOtherScope());
+    ({ opened, user } = now);
+  };
+  const send = (changes, plan) =>
+    ask("PATCH", userPath(name), changes, opened, plan).catch(async (error) => {
+      if (error.isOutdated) await takeInChanges();
+      throw error;
+    });
+
   const answer = await planDialog({
     title: t("people.accessOf", { name }),
     text: user.deleted_groups.length > 0 ? t("people.deletedGroupNote", { name }) : t("groupsNote"),
@@ -123,7 +143,7 @@ export async function editUser(name) {
     read,
     preview,
     describe,
-    send: (changes, plan) => ask("PATCH", userPath(name), changes, opened, plan),
+    send,
   });
   if (answer && name === me.name) frame.begin((await ask("GET", "/session")).session);
   else if (answer) await report(answer.withdrawal);

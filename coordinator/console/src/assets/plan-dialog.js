@@ -22,9 +22,15 @@ export function planDialog({ read = () => null, preview, describe, send, content
   };
   const show = ({ answer = null, error = null }) =>
     display(error ? [failure(error), plan.checkAgain()] : answer && describe(answer));
-  const plan = livePlan({ read, preview, show });
 
   let planned;
+  const readForPlan = () => {
+    const request = read();
+    planned = JSON.stringify(request);
+    return request;
+  };
+  const plan = livePlan({ read: readForPlan, preview, show });
+
   const follow = () => {
     const request = JSON.stringify(read());
     if (request === planned) return;

@@ -31,12 +31,12 @@ function tiles(content, facts = FACTS) {
 
 /** The columns for a table of VMs. `time` shows a time of the past. */
 export function recoveryColumns(time = undefined) {
-  return FACTS.map((fact) => ({ title: word("fact", fact.name), cell: (vm) => value(vm.recovery, fact, time) }));
+  return FACTS.map((fact) => ({ title: word("readiness", fact.name), cell: (vm) => value(vm.recovery, fact, time) }));
 }
 
 export function vmRecovery(/** @type {Api.Vm} */ { recovery }) {
   const note = ({ name }) => [name === "copy" && recovery?.copy_target, recovery?.missed.includes(name) && t("recovery.missed")].filter(Boolean).join(" · ");
-  return tiles((fact) => [h("dt", null, word("fact", fact.name)), h("dd", null, h("strong", null, value(recovery, fact)), h("small", { class: "quiet next" }, note(fact)))], FACTS.filter(({ name, key }) => applies(recovery, name) && (name !== "immutability" || recovery?.[key] || recovery?.missed.includes(name))));
+  return tiles((fact) => [h("dt", null, word("readiness", fact.name)), h("dd", null, h("strong", null, value(recovery, fact)), h("small", { class: "quiet next" }, note(fact)))], FACTS.filter(({ name, key }) => applies(recovery, name) && (name !== "immutability" || recovery?.[key] || recovery?.missed.includes(name))));
 }
 
 export function fabricRecovery(/** @type {Api.RecoverySummary} */ summary) {

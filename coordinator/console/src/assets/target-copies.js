@@ -4,7 +4,7 @@ import { ask, query } from "./api.js";
 import { confirm, dialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { filter, pager, searchBox } from "./filters.js";
-import { bytes, moment } from "./format.js";
+import { bytes, instant, moment } from "./format.js";
 /** @import { PARAMETERS } from "./parameters.js" */
 import { action, badge, may, option, prose, restoreLink } from "./parts.js";
 import { askingAboutRisk } from "./risk.js";
@@ -20,10 +20,13 @@ const MAX_NAMED = 10;
 
 /** A point may be on several disks. */
 const keyOf = (/** @type {Api.OffsitePoint} */ point) => `${point.point_id} ${point.repository}`.trim();
-const nameOf = (/** @type {Api.OffsitePoint} */ point) => `${point.vm_name || point.vm} ${moment(point.taken_unix_ms)}`;
+const nameOf = (/** @type {Api.OffsitePoint} */ point) =>
+  `${point.vm_name || point.vm} ${instant(point.taken_unix_ms)}`;
 
 /** One page of the copies, and the ticked ones that are not on it. */
-export async function loadCopies(/** @type {typeof PARAMETERS.target} */ { target, search, damaged, offset, selected }) {
+export async function loadCopies(
+  /** @type {typeof PARAMETERS.target} */ { target, search, damaged, offset, selected },
+) {
   const list = (values) => ask("GET", `${targetPath(target)}/points${query(values)}`);
   const ids = [...new Set(selected.map((key) => key.split(" ")[0]))];
   const batches = [];
@@ -53,7 +56,11 @@ async function retrieve(/** @type {Api.Target} */ target, /** @type {Api.Offsite
 
   await dialog({
     title: t("targets.retrieve"),
-    text: t("targets.retrieveText", { name: point.vm_name, time: moment(point.taken_unix_ms), bytes: bytes(estimate?.received_bytes) }),
+    text: t("targets.retrieveText", {
+      name: point.vm_name,
+      time: instant(point.taken_unix_ms),
+      bytes: bytes(estimate?.received_bytes),
+    }),
     content: [h("p", null, marks(point)), point.suspicion && h("p", null, prose(point.suspicion))],
     yes: t("targets.retrieve"),
     submit: () => ask("POST", path, { point_id: id }, preview),
@@ -83,9 +90,18 @@ function filters(/** @type {Api.Target} */ target, /** @type {typeof PARAMETERS.
   const hasDamage = parameters.damaged || target.repositories.some((one) => one.damaged_points > 0);
   const onchange = (event) => filter(parameters, { damaged: event.target.checked });
   const box = h("input", { type: "checkbox", name: "damaged", checked: parameters.damaged, onchange });
-  const search = h("form", { class: "inline", role: "search", onsubmit: (event) => event.preventDefault() }, searchBox(parameters, t("search")));
+  const search = h(
+    "form",
+    { class: "inline", role: "search", onsubmit: (event) => event.preventDefault() },
+    searchBox(parameters, t("search")),
+  );
 
-  return h("div", { class: "filters", "data-key": "copy filters" }, search, hasDamage && option(box, t("targets.onlyDamaged")));
+  return h(
+    "div",
+    { class: "filters", "data-key": "copy filters" },
+    search,
+    hasDamage && option(box, t("targets.onlyDamaged")),
+  );
 }
 
 export function copyList(
@@ -112,9 +128,12 @@ export function copyList(
   /** @type {Column<Api.OffsitePoint>[]} */
   const columns = [
     { title: t("workload"), main: true, cell: (point) => h("span", { class: "name" }, point.vm_name || point.vm) },
-    { title: t("targets.taken"), cell: (point) => moment(point.taken_unix_ms) },
+    { title: t("targets.taken"), cell: (point) => instant(point.taken_unix_ms) },
     { title: t("state"), text: true, cell: marks },
-    target.immutable_for_ms > 0 && { title: t("targets.lockedUntil"), cell: ({ immutable_until_unix_ms: end }) => end > 0 && moment(end) },
+    target.immutable_for_ms > 0 && {
+      title: t("targets.lockedUntil"),
+      cell: ({ immutable_until_unix_ms: end }) => end > 0 && moment(end),
+    },
     { title: t("targets.size"), number: true, cell: (point) => bytes(point.stored_bytes) },
     { title: "", cell: use },
   ];

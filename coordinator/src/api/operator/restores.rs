@@ -124,7 +124,7 @@ impl OperatorService {
 
         let mut row =
             self.read(|state| answers::row(state, vm, planned.request.remarks_on(&vm.intent)));
-        decision::of_one_vm(vm, &row)?;
+        self.read(|state| decision::of_one_vm(state, vm, &row))?;
         if !skip_preview {
             self.add_previews(vec![(vm, &mut row)], planned.number, deadline).await;
         }
@@ -139,7 +139,7 @@ impl OperatorService {
         let vm = planned.only_vm()?;
 
         let mut rows = self.rows(&planned);
-        decision::of_one_vm(vm, &rows[0])?;
+        self.read(|state| decision::of_one_vm(state, vm, &rows[0]))?;
         self.check_before_cancelling(&planned, &mut rows, deadline).await;
         if let Some(obstacle) = rows.iter().flat_map(|row| &row.obstacles).next()
             && vm.cancels_backup
@@ -166,7 +166,7 @@ impl OperatorService {
             self.add_previews(vms, planned.number, deadline).await;
         }
 
-        decision::preview_many(&planned.plan.vms, &rows)?;
+        self.read(|state| decision::preview_many(state, &planned.plan.vms, &rows))?;
         Ok(api::BulkRestorePlanAnswer { plan: answers::of_many_vms(planned, rows) })
     }
 
@@ -177,7 +177,7 @@ impl OperatorService {
         let mut run = planned.plan.resumed_run;
 
         let mut rows = self.rows(&planned);
-        decision::confirm_many(&planned.plan.vms, &mut rows)?;
+        self.read(|state| decision::confirm_many(state, &planned.plan.vms, &mut rows))?;
         self.check_before_cancelling(&planned, &mut rows, deadline).await;
 
         for (vm, row) in planned.plan.vms.iter().zip(&mut rows) {

@@ -16,6 +16,8 @@ window.fetch = async (url, request = {}) => {
   try {
     const answer = await send(url, { ...request, headers });
     if (answer.status === 403) refusals.push(`403 for ${request.method} ${url}`);
+    // The call is open until its body has arrived.
+    await answer.clone().arrayBuffer();
     return answer;
   } finally {
     openCalls -= 1;
@@ -94,10 +96,11 @@ window.probe = {
 
   /** The keys of the rows of a table. Then it goes to the next page, if there is one. */
   async turnPage(label) {
-    const rows = all(`table[aria-label="${label}"] tbody tr:not(.note)`).map((row) => row.dataset.key);
+    const keys = () => all(`table[aria-label="${label}"] tbody tr:not(.note)`).map((row) => row.dataset.key);
+    const rows = keys();
     const next = all("main button:enabled").find((button) => button.textContent === t("next"));
     next?.click();
-    await settle();
+    await settle(() => !next || keys()[0] !== rows[0]);
     return { rows, isLast: !next };
   },
 

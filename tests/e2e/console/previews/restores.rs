@@ -271,6 +271,24 @@ async fn a_confirmation_keeps_to_the_points_and_the_obstacles_of_its_plan() {
     let (started, _) = post(&confirming, "/restores/bulk", &copies);
     assert_eq!(started["jobs"][0]["vm_name"], "web", "{started}");
     assert_eq!(finished(&fabric, "restore").await, 1);
+
+    // A colleague is quicker, with another point.
+    let older = fabric.operator.points("web").await.remove(0);
+    let rollback = json!({ "point_id": older.point_id });
+    let (_, confirming) = post(&ann, "/rollbacks/plan", &rollback);
+    post(&ann, "/rollbacks", &json!({ "point_id": newer.point_id }));
+    assert_eq!(finished(&fabric, "rollback").await, 1);
+    let (refusal, _) = post(&confirming, "/rollbacks", &rollback);
+    assert_eq!(refusal["error"]["differences"][0]["key"], "restored_unix_ms", "{refusal}");
+    assert_eq!(finished(&fabric, "rollback").await, 1);
+
+    // The same plan is open in two tabs.
+    let disk = json!({ "vm": "erp", "disk": "1", "attach_to": "erp" });
+    let [first, second] = [(); 2].map(|()| post(&ann, "/restores/disk/plan", &disk).1);
+    post(&first, "/restores/disk", &disk);
+    assert_eq!(finished(&fabric, "disk_restore").await, 1);
+    let (refusal, _) = post(&second, "/restores/disk", &disk);
+    assert_eq!(refusal["error"]["differences"][0]["key"], "restored_unix_ms", "{refusal}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

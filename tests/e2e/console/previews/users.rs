@@ -81,6 +81,9 @@ async fn stale_form(fabric: &Fabric, browser: &Browser) {
     assert_eq!(access(fabric, "bob"), json!(["viewer", ["sales"]]));
 
     browser.shows("bob will be operator for sales").await;
+    let ticked = "return [...document.querySelectorAll('dialog [name=group]:checked')]\
+                  .map((box) => box.parentElement.innerText.trim())";
+    assert_eq!(browser.script(ticked), Ok(json!(["sales"])));
     browser.confirm_twice(CONFIRM).await;
     dialog_closes(browser).await;
     assert_eq!(access(fabric, "bob"), json!(["operator", ["sales"]]));

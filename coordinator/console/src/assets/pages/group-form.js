@@ -159,13 +159,21 @@ function memberStep(/** @type {GroupFormData} */ { group, listed, hosts, ticked:
   const patterns = Object.keys(CONDITIONS).map((key) => part(key, null, () => chosen().flatMap(([of, pattern]) => (of === key ? [pattern] : []))));
   const ruleBox = h("div", null, rule.element, h("small", { class: "quiet" }, t("form.ruleHint")));
 
-  const [before, ticked] = [listed.map((vm) => vm.vm), new Set(first)];
+  let before = listed.map((vm) => vm.vm);
+  const ticked = new Set(first);
   const remark = (vm) => vm.group_id && vm.group_id !== group.group_id && t("form.inGroup", { group: vm.group_name });
   const also = h("p", { class: "quiet" }, t("hint.vms"));
-  const tree = h("div", null, also, vmTree(hosts, ticked, { remark }));
+  const picker = vmTree(hosts, ticked, { remark });
+  const tree = h("div", null, also, picker);
+  const takeIn = ({ stored }) => {
+    for (const vm of new Set(stored).symmetricDifference(new Set(before))) stored.includes(vm) ? ticked.add(vm) : ticked.delete(vm);
+    before = stored;
+    picker.update();
+    show();
+  };
   const added = () => (tree.hidden ? [] : [...ticked].filter((vm) => !before.includes(vm)));
   const byName = [
-    { path: "add_vms", first: "[]", read: added },
+    { path: "add_vms", first: "[]", read: added, stored: before, rebase: takeIn },
     { path: "remove_vms", first: "[]", read: () => before.filter((vm) => !ticked.has(vm)) },
     { path: "move", first: "false", read: () => added().length > 0 },
   ];

@@ -123,7 +123,7 @@ function vmSections(/** @type {Api.ProtectionReport} */ { vms, created_unix_ms: 
     name,
     { title: t("group"), text: true, sort: (vm) => vm.group, cell: (vm) => vm.group || t("none") },
     { title: t("inPeriod"), text: true, sort: (vm) => vm.longest_gap_ms, cell: kept },
-    { title: word("fact", "restore"), text: true, sort: (vm) => vm.proven_unix_ms ?? 0, cell: proven },
+    { title: word("readiness", "restore"), text: true, sort: (vm) => vm.proven_unix_ms ?? 0, cell: proven },
     count(t("completed"), "succeeded"),
     count(t("failedOnly"), "failed"),
     count(t("report.copies"), "copies_succeeded"),

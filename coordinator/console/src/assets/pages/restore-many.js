@@ -45,7 +45,7 @@ function choices(/** @type {Api.Host[]} */ hosts, first, /** @type {ManyParamete
   const place = () => places.find((radio) => radio.checked).value;
   const usualNames = t("copyOf", { vm: "*" });
   const names = input("text", "name", null, { required: true, value: parameters.name || usualNames });
-  const namesField = field(t("restore.copyNames"), names);
+  const namesField = field(t("restore.copyNames"), [names, h("small", { class: "quiet" }, t("restore.copyNamesHint"))]);
 
   const before = input("datetime-local", "before", null, { step: 1, value: localTime(parameters.before) });
   const beforeMs = () => Math.max(0, new Date(before.value).getTime() || 0);

@@ -2,10 +2,10 @@
 import { addTexts } from "../texts.js";
 
 addTexts({
-  "fact.point": ["Newest point", "Neuester Punkt", "最新恢复点"],
-  "fact.copy": ["Off-site copy", "Externe Kopie", "异地副本"],
-  "fact.immutability": ["Copy immutable until", "Kopie unveränderlich bis", "副本不可变至"],
-  "fact.restore": ["Restore proven", "Wiederherstellung belegt", "恢复已验证"],
+  "readiness.point": ["Newest point", "Neuester Punkt", "最新恢复点"],
+  "readiness.copy": ["Off-site copy", "Externe Kopie", "异地副本"],
+  "readiness.immutability": ["Copy immutable until", "Kopie unveränderlich bis", "副本不可变至"],
+  "readiness.restore": ["Restore proven", "Wiederherstellung belegt", "恢复已验证"],
   "lacks.point": ["none", "keiner", "无"],
   "lacks.copy": ["none", "keine", "无"],
   "lacks.immutability": ["not locked", "nicht gesperrt", "未锁定"],

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use outrider_api::{self as api, PlannedState};
 use outrider_control::restores::{PlannedVm, Step};
-use outrider_state::jobs::{Restore, RestoreKind};
+use outrider_proto::ids::VmKey;
+use outrider_state::State;
+use outrider_state::jobs::{NewJob, Restore, RestoreKind, RestorePurpose, Work};
 use serde::Serialize;
 use tonic::Status;
 
@@ -34,6 +36,8 @@ struct VmFacts<'a> {
     volumes: Vec<&'a str>,
     guid: &'a str,
     replaces: &'a str,
+    /// Of the VM that is overwritten: a colleague may have repaired it since the plan.
+    restored_unix_ms: Option<u64>,
     continues: &'a str,
     cluster_role: &'a str,
     disconnect: bool,
@@ -56,6 +60,25 @@ struct DiskFacts<'a> {
     folder: &'a str,
     attach_to: &'a str,
     attach_to_id: Option<String>,
+    restored_unix_ms: Option<u64>,
+}
+
+/// When the newest of these VMs' restores that `counts` was requested; Unix milliseconds.
+fn last_restore_ms(
+    state: &State,
+    vms: &[&VmKey],
+    counts: impl Fn(&Restore) -> bool,
+) -> Option<u64> {
+    let vms = BTreeSet::from_iter(vms.iter().copied().cloned());
+    let mut jobs = state.jobs.newest_first(Some(&vms));
+    let last = jobs.find(|job| matches!(&job.work, Work::Restore(restore) if counts(restore)));
+
+    last.map(|job| job.created_ms)
+}
+
+/// Whether a restore puts other data in the place of its VM.
+fn repairs_vm(restore: &Restore) -> bool {
+    restore.leaves_vm() && restore.options.purpose != Some(RestorePurpose::Copy)
 }
 
 impl<'a> PointFacts<'a> {
@@ -66,8 +89,14 @@ impl<'a> PointFacts<'a> {
 
 impl<'a> VmFacts<'a> {
     /// `None` if no job can be made for the VM.
-    fn of(vm: &PlannedVm, row: &'a api::PlannedRestore) -> Option<Self> {
+    fn of(state: &State, vm: &PlannedVm, row: &'a api::PlannedRestore) -> Option<Self> {
         let outline = row.outline.as_ref()?;
+        let restored_unix_ms = match &vm.intent.purpose {
+            RestorePurpose::Replace(replaced) => {
+                last_restore_ms(state, &[replaced, &vm.intent.point.vm], repairs_vm)
+            }
+            RestorePurpose::Recover | RestorePurpose::Copy | RestorePurpose::Test => None,
+        };
 
         // The plan has resolved the names, and the flags only accept risks.
         let options = api::RestoreRequest {
@@ -95,6 +124,7 @@ impl<'a> VmFacts<'a> {
             volumes: outline.disks.iter().map(|disk| disk.volume.as_str()).collect(),
             guid: &outline.guid,
             replaces: &outline.replaces,
+            restored_unix_ms,
             continues: &outline.continues,
             cluster_role: &outline.cluster_role,
             disconnect: outline.disconnect,
@@ -112,27 +142,36 @@ impl<'a> VmFacts<'a> {
 }
 
 /// An obstacle does not keep a single VM from getting its job, so it is a fact.
-pub(super) fn of_one_vm(vm: &PlannedVm, row: &api::PlannedRestore) -> Result<(), Status> {
+pub(super) fn of_one_vm(
+    state: &State,
+    vm: &PlannedVm,
+    row: &api::PlannedRestore,
+) -> Result<(), Status> {
     facts::decide(|facts| {
         let restores = facts.topic(RESTORES);
 
-        if let Some(vm_facts) = VmFacts::of(vm, row) {
+        if let Some(vm_facts) = VmFacts::of(state, vm, row) {
             restores.add(&row.vm, &row.vm_name, &vm_facts);
         }
     })
 }
 
 /// Call it when the hosts have checked the plan.
-pub(super) fn preview_many(vms: &[PlannedVm], rows: &[api::PlannedRestore]) -> Result<(), Status> {
+pub(super) fn preview_many(
+    state: &State,
+    vms: &[PlannedVm],
+    rows: &[api::PlannedRestore],
+) -> Result<(), Status> {
     let blocked = with_ids(vms, rows)
         .filter(|(_, vm, row)| vm.step == Step::Restore && row.state == PlannedState::Blocked);
     let blocked_ids = BTreeSet::from_iter(blocked.map(|(id, _, _)| id));
 
-    facts::decide(|facts| state_many(facts, vms, rows, &blocked_ids))
+    facts::decide(|facts| state_many(facts, state, vms, rows, &blocked_ids))
 }
 
 /// The hosts are not asked again, so the VMs that they have blocked in the preview stay blocked.
 pub(super) fn confirm_many(
+    state: &State,
     vms: &[PlannedVm],
     rows: &mut [api::PlannedRestore],
 ) -> Result<(), Status> {
@@ -146,11 +185,12 @@ pub(super) fn confirm_many(
         }
     }
 
-    facts::decide(|facts| state_many(facts, vms, rows, &blocked_ids))
+    facts::decide(|facts| state_many(facts, state, vms, rows, &blocked_ids))
 }
 
 fn state_many(
     facts: &mut Facts,
+    state: &State,
     vms: &[PlannedVm],
     rows: &[api::PlannedRestore],
     blocked_ids: &BTreeSet<String>,
@@ -162,7 +202,7 @@ fn state_many(
 
     let restores = facts.topic(RESTORES);
     for (id, vm, row) in with_ids(vms, rows) {
-        let vm_facts = VmFacts::of(vm, row).filter(|_| row.state == PlannedState::Restore);
+        let vm_facts = VmFacts::of(state, vm, row).filter(|_| row.state == PlannedState::Restore);
         let Some(mut vm_facts) = vm_facts else { continue };
 
         // During a run, some backup starts or ends all the time. No plan could be confirmed then.
@@ -185,10 +225,18 @@ fn with_ids<'a>(
     })
 }
 
-pub(super) fn of_disk(plan: &api::DiskRestorePlan, restore: &Restore) -> Result<(), Status> {
+pub(super) fn of_disk(
+    state: &State,
+    job: &NewJob,
+    plan: &api::DiskRestorePlan,
+    restore: &Restore,
+) -> Result<(), Status> {
     let target = match &restore.kind {
         RestoreKind::Disk(disk) => disk.attach_to.as_ref(),
         _ => None,
+    };
+    let is_of_same_point = |earlier: &Restore| {
+        earlier.point == restore.point && matches!(earlier.kind, RestoreKind::Disk(_))
     };
     let disk_facts = DiskFacts {
         point: PointFacts::of(&plan.point),
@@ -197,6 +245,7 @@ pub(super) fn of_disk(plan: &api::DiskRestorePlan, restore: &Restore) -> Result<
         folder: &plan.folder,
         attach_to: &plan.attach_to,
         attach_to_id: target.map(ToString::to_string),
+        restored_unix_ms: last_restore_ms(state, &[&job.vm], is_of_same_point),
     };
 
     facts::decide(|facts| {

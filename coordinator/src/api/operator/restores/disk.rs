@@ -81,7 +81,7 @@ impl OperatorService {
             return Err(refused(&refusal));
         }
 
-        decision::of_disk(&request.plan, &request.restore)?;
+        self.read(|state| decision::of_disk(state, &request.job, &request.plan, &request.restore))?;
         Ok(request)
     }
 
