@@ -74,7 +74,10 @@ codes! {
         "The agent or storage node runs a release that is too old to take part.",
         "Upgrade Outrider on that machine; its data stays.";
     IDENTITY_SHARED = "OUT-C-0031", Refused, "Another process runs with this identity.", "Stop the one that is not wanted, or give it an identity and a data folder of its own.";
-    POINT_RETAINED = "OUT-C-0041", Refused, "The recovery point is held, locked, being restored, or the last good one of its VM.", "See `outrider point why` for what retains it. Release the hold, wait for the lock or the restore to end, or confirm the last good point with --last.";
+    POINT_RETAINED = "OUT-C-0041", Refused,
+        "The recovery point is held, locked, being restored, or the last good one of its VM.",
+        "See `outrider point why` for what retains it. Release the hold, or wait for the lock or \
+         the restore to end.";
     LAST_CLEAN_POINT = "OUT-C-0042", Refused,
         "The recovery point or its copy may be the last one before its VM's files were encrypted.",
         "Open some of the VM's files. If they are encrypted, restore the VM first. `outrider vm \
@@ -128,7 +131,9 @@ codes! {
          or let backups continue without it (`--pre-hook-must-succeed=false`).";
     STREAM_FAILED = "OUT-N-0033", Refused, "A stream was not stored: its command failed, or its data was incomplete or invalid.", "Correct what the error names, and back the stream up again.";
     WAL_GAP = "OUT-C-0163", Broken, "A file is missing in the middle of a WAL archive.", "Recover to a time before that file or from a later base backup, or read the archive from an off-site copy.";
-    SECOND_OPERATOR = "OUT-C-0121", Refused, "A second operator has to agree to this deletion.", "Ask another operator to approve the request within seven days; the alarms list it.";
+    SECOND_OPERATOR = "OUT-C-0121", Refused,
+        "A second operator has to agree to this deletion.",
+        "Ask another operator to approve the request within seven days; the alarms list it.";
     TARGET_REFUSED = "OUT-C-0141", Refused, "No such target, copy policy or off-site copy, or its name or address is in use.", "List them with `outrider target list`, `outrider target policy list` or `outrider target points`.";
     TARGET_FAILED = "OUT-C-0142", Refused, "The target did not pass its test, or no storage node could test it.", "Correct what the error names: the address, the credentials, the bucket's Object Lock, or the network of the storage node.";
     STANDBY_REFUSED = "OUT-C-0181", Refused, "The standby does not exist, or its state does not allow this operation.", "`outrider standby show VM` shows its state and what to do.";

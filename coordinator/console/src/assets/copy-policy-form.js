@@ -33,10 +33,16 @@ async function policyFields(/** @type {Api.Target} */ target, /** @type {Api.Cop
   const select = choice("settings.select", t("targets.which"), policy?.select, selections);
   const source = target.pull_from.length === 0 ? [group, schedule, select] : [];
 
-  const keep = target.kind !== "reader" && { ...retentionPicker(policy?.keep ?? PRESETS.standard), path: "settings.keep" };
+  const keep = target.kind !== "reader" && {
+    ...retentionPicker(policy?.keep ?? PRESETS.standard),
+    path: "settings.keep",
+  };
   const wait = (name, label, unit, usual) =>
     quantity(`settings.${name}`, label, policy?.[name], { unit, placeholder: policy ? 0 : usual });
-  const waits = [wait("alarm_after_ms", t("targets.alarmAfter"), "h", 24), wait("hold_for_ms", t("targets.holdFor"), "d", 14)];
+  const waits = [
+    wait("alarm_after_ms", t("targets.alarmAfter"), "h", 24),
+    wait("hold_for_ms", t("targets.holdFor"), "d", 14),
+  ];
 
   const hint = policy && h("small", { class: "quiet" }, t("targets.keepChangeHint"));
   const content = [
@@ -88,7 +94,8 @@ export async function editPolicy(/** @type {Api.CopyPolicy} */ { name, target: t
     const { settings = {} } = request(fields, false);
     const preview = await ask("POST", `${policyPath(name)}/preview`, settings);
     const warnings = warningsOf(preview);
-    if (preview.newly_expiring > 0) warnings.push(h("p", null, badge("warn", t("targets.willExpire", { n: preview.newly_expiring }))));
+    if (preview.newly_expiring > 0)
+      warnings.push(h("p", null, badge("warn", t("targets.willExpire", { n: preview.newly_expiring }))));
     if (!(await acceptsLoss(warnings))) throw new Error(t("targets.notSaved"));
 
     return save((opened) => ask("PATCH", policyPath(name), { ...settings, reduce_protection: true }, opened, preview));

@@ -41,7 +41,7 @@ export async function searchPoints(vm, /** @type {Api.RecoveryPoint[]} */ points
 /** The first page of a search that has matches. `after` leads to it. */
 async function firstMatches(point, /** @type {Search} */ { drive, path, name }, isWanted) {
   let troubles = 0;
-  for (let after = ""; ; ) {
+  for (let after = ""; ;) {
     let page;
     try {
       page = await ask("GET", `/files/search${toQuery({ point, volume_key: drive, path, name, after })}`);

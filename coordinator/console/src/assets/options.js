@@ -24,6 +24,7 @@ export function controlLabel(option) {
 /** What the console calls an option: the label of its control on this page, or on another one. Only the command line has the rest. */
 export function optionName(option, isOff = false) {
   const name = controlLabel(option) ?? word("option", option);
-  if (name === option) return [`${t("onCommandLine")} `, h("code", { class: "whole" }, `--${option}${isOff ? "=false" : ""}`)];
+  if (name === option)
+    return [`${t("onCommandLine")} `, h("code", { class: "whole" }, `--${option}${isOff ? "=false" : ""}`)];
   return [h("q", null, name), isOff && ` ${t("unticked")}`];
 }

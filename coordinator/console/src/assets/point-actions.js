@@ -18,7 +18,8 @@ const MAX_UNFOLDED = 8;
 
 const ids = (/** @type {Api.RecoveryPoint[]} */ points) => points.map((point) => point.point_id);
 const reasonInput = () => h("input", { name: "why", maxlength: 200, autocomplete: "off" });
-const preview = (/** @type {Api.PointAction} */ action, points) => () => ask("POST", "/points/preview", { action, point_ids: ids(points) });
+const preview = (/** @type {Api.PointAction} */ action, points) => () =>
+  ask("POST", "/points/preview", { action, point_ids: ids(points) });
 
 export async function hold(/** @type {Api.RecoveryPoint[]} */ points) {
   const why = reasonInput();
@@ -91,7 +92,9 @@ export async function undelete(/** @type {Api.RecoveryPoint[]} */ points) {
 }
 
 function pointList(/** @type {Api.RetainedPoint[]} */ points) {
-  const item = (/** @type {Api.RetainedPoint} */ { point, state, held_by: by, held_why: why, locked_until_unix_ms: until }) => {
+  const item = (
+    /** @type {Api.RetainedPoint} */ { point, state, held_by: by, held_why: why, locked_until_unix_ms: until },
+  ) => {
     const marks = [
       state !== "kept" && t("action.deleted"),
       by && t("action.heldBy", { by: [by, why].filter(Boolean).join(": ") }),

@@ -58,7 +58,7 @@ export async function withAllPoints(/** @type {Api.VmDetails} */ details) {
 
   const { vm } = details.points[0];
   const points = [];
-  for (let after = ""; after !== null; ) {
+  for (let after = ""; after !== null;) {
     const page = await ask("GET", `/points${query({ vm, limit: MAX_PAGE_SIZE, after })}`);
     points.push(...page.points);
     after = page.next;
@@ -70,7 +70,8 @@ export async function withAllPoints(/** @type {Api.VmDetails} */ details) {
 function slotName(/** @type {string} */ slot) {
   // libvirt derives this alias from the name of the target device.
   const device = (alias, n) => (n < 26 ? `vd${String.fromCharCode(97 + Number(n))}` : alias);
-  const onBus = (whole, guid, controller, location) => (guid.toUpperCase() === IDE_CONTROLLER ? `IDE ${controller}:${location}` : `SCSI ${location}`);
+  const onBus = (whole, guid, controller, location) =>
+    guid.toUpperCase() === IDE_CONTROLLER ? `IDE ${controller}:${location}` : `SCSI ${location}`;
   return slot.replace(/^([0-9a-f-]{36})\\(\d+)\\(\d+)\\[LD]$/i, onBus).replace(/^virtio-disk(\d+)$/, device);
 }
 
@@ -81,7 +82,8 @@ export function diskName(/** @type {Api.Disk} */ disk, place) {
 
 /** What a point lacks. The agent's message names a disk of Hyper-V by its WMI path; the job's page has the reason. */
 export function omissions(/** @type {Api.RecoveryPoint} */ point) {
-  const sentence = ({ slot, message }) => (slot.includes("\\") && slotName(slot) !== slot ? t("diskOmitted", { slot: slotName(slot) }) : message);
+  const sentence = ({ slot, message }) =>
+    slot.includes("\\") && slotName(slot) !== slot ? t("diskOmitted", { slot: slotName(slot) }) : message;
   return (point?.omitted_disks ?? []).map(sentence);
 }
 
@@ -92,12 +94,31 @@ export function screenshot(/** @type {Api.Vm} */ { vm, proof }) {
     missingScreenshots.add(proof.job_id);
     frame.redraw();
   };
-  return h("img", { class: "screenshot", "data-key": proof.job_id, src: `/api/v1/vms/${encodeURIComponent(vm)}/screenshot?job=${proof.job_id}`, alt: t("screen"), onerror: missing });
+  return h("img", {
+    class: "screenshot",
+    "data-key": proof.job_id,
+    src: `/api/v1/vms/${encodeURIComponent(vm)}/screenshot?job=${proof.job_id}`,
+    alt: t("screen"),
+    onerror: missing,
+  });
 }
 
 /** The kinds of restore that any of a workload's points offers. */
 export function restoreTabs(vm, open, point, /** @type {Api.RecoveryPoint[]} */ points) {
-  const tab = (mode, text) => [text, mode === "files" ? address("files", { vm, point }) : address("restore", { vm, mode, point }), mode === open];
-  const all = { restore_vm: tab("", t("wholeVm")), instant_recovery: tab("instant", t("instantRecovery")), restore_disk: tab("disk", t("restoreDisk")), restore_files: tab("files", t("files")) };
-  return tabs(Object.keys(all).filter((name) => points.some((one) => offers(one, name))).map((name) => all[name]));
+  const tab = (mode, text) => [
+    text,
+    mode === "files" ? address("files", { vm, point }) : address("restore", { vm, mode, point }),
+    mode === open,
+  ];
+  const all = {
+    restore_vm: tab("", t("wholeVm")),
+    instant_recovery: tab("instant", t("instantRecovery")),
+    restore_disk: tab("disk", t("restoreDisk")),
+    restore_files: tab("files", t("files")),
+  };
+  return tabs(
+    Object.keys(all)
+      .filter((name) => points.some((one) => offers(one, name)))
+      .map((name) => all[name]),
+  );
 }

@@ -39,7 +39,11 @@ function selectionBar({ keys, change, unlisted }, { rows, listed, key, name, act
   const hidden = selected.filter((row) => !listedKeys.has(key(row)));
   const goneCount = ticked.size - selected.length;
 
-  const names = hidden.slice(0, 3).map(name).concat(hidden.length > 3 ? "…" : []).join(", ");
+  const names = hidden
+    .slice(0, 3)
+    .map(name)
+    .concat(hidden.length > 3 ? "…" : [])
+    .join(", ");
   return h(
     "div",
     { class: "selection" },

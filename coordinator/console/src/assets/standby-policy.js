@@ -19,7 +19,12 @@ function policyOf(/** @type {Api.StandbyList} */ { policies }, group) {
 function hostBoxes(/** @type {Api.Host[]} */ hosts, /** @type {string[]} */ chosen = []) {
   const able = hosts.filter(({ features }) => features.includes("standbys")).map(({ name }) => name);
   const boxes = [...new Set([...able, ...chosen])].map((name) => check(name, name, chosen.includes(name)));
-  const element = h("fieldset", null, h("legend", null, t("hosts")), boxes.map((box) => box.element));
+  const element = h(
+    "fieldset",
+    null,
+    h("legend", null, t("hosts")),
+    boxes.map((box) => box.element),
+  );
   return part("hosts", element, () => boxes.filter((box) => box.read()).map((box) => box.path));
 }
 
@@ -43,7 +48,12 @@ export async function editPolicy(edited = "") {
 
   /** @type {Partial<Api.StandbyPolicy>} */
   const policy = policyOf(shown, edited) ?? {};
-  const group = choice("group", t("group"), names[0], names.map((name) => [name, name]));
+  const group = choice(
+    "group",
+    t("group"),
+    names[0],
+    names.map((name) => [name, name]),
+  );
   const fields = [
     hostBoxes(hosts, policy.hosts),
     pairs("switches", t("standby.switches"), policy.switches),

@@ -30,7 +30,8 @@ export function goBack(/** @type {Api.Job} */ job) {
     planOfOne(shown, [t("job.goBackPlan", { vm: shown.name, host: shown.host })]);
   const live = livePlan({
     read,
-    preview: (request) => (isRollback ? ask("POST", "/rollbacks/plan", request) : ask("POST", "/restores/plan", request)),
+    preview: (request) =>
+      isRollback ? ask("POST", "/rollbacks/plan", request) : ask("POST", "/restores/plan", request),
     show({ answer, error }) {
       risks.offer(answer ? [answer.plan] : []);
       fill(plan, answer ? planned(answer.plan) : failure(error));

@@ -10,8 +10,16 @@ addTexts({
   restoreDisk: ["One disk", "Einzelner Datenträger", "单个磁盘"],
   screen: ["Screen after the boot", "Bildschirm nach dem Start", "启动后的屏幕"],
   diskNumber: ["Disk {n}", "Datenträger {n}", "磁盘 {n}"],
-  diskOmitted: ["The disk at {slot} is not in this recovery point.", "Der Datenträger an {slot} ist nicht in diesem Wiederherstellungspunkt.", "此恢复点不包含位于 {slot} 的磁盘。"],
-  pointMissing: ["Recovery point {id} no longer exists", "Wiederherstellungspunkt {id} existiert nicht mehr", "恢复点 {id} 已不存在"],
+  diskOmitted: [
+    "The disk at {slot} is not in this recovery point.",
+    "Der Datenträger an {slot} ist nicht in diesem Wiederherstellungspunkt.",
+    "此恢复点不包含位于 {slot} 的磁盘。",
+  ],
+  pointMissing: [
+    "Recovery point {id} no longer exists",
+    "Wiederherstellungspunkt {id} existiert nicht mehr",
+    "恢复点 {id} 已不存在",
+  ],
   "doubt.may-be-encrypted": ["May be encrypted", "Möglicherweise verschlüsselt", "可能已被加密"],
   "doubt.damaged": ["Damaged", "Beschädigt", "损坏"],
   "doubt.unreadable": ["Unreadable", "Nicht lesbar", "无法读取"],
