@@ -120,6 +120,8 @@ async fn each_page_works_and_each_list_can_be_read_to_its_end() {
 
 async fn restore_copies_of_all(fabric: &Fabric, browser: &Browser) {
     browser.visit(&format!("restore?group={GROUP}&place=copy"));
+    // This drops the probe, which keeps pages from changing anything.
+    browser.reload();
     browser.confirm_twice(&format!("//button[.='Restore {VM_COUNT} VMs']")).await;
 
     let jobs = eventually("the restores are listed", async || {
