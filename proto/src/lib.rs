@@ -27,6 +27,7 @@ pub mod risk;
 pub mod role;
 pub mod root;
 pub mod rpc;
+pub mod scan;
 pub mod seal;
 pub mod shell;
 pub mod source;
