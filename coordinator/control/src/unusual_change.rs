@@ -8,9 +8,10 @@
 //! `docs/internals/rules/unusual-change.md` has the error rates; after a change of these constants, measure
 //! them again.
 
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod evaluation;
 pub mod lookahead;
+pub mod routine;
 #[cfg(test)]
 mod tests;
 
@@ -354,21 +355,9 @@ fn advance(
     let mut rise = open.unwrap_or(new);
     let usual = days_before(&history, &rise);
     let is_early = usual.len() < MIN_DAYS;
-    let (percent, drained, known) = match is_early {
-        true => (EARLY_LIMIT_PERCENT, 0, &history.days[..]),
-        false => {
-            let elapsed_ms = backup.taken_ms.saturating_sub(previous_ms);
-            (
-                LIMIT_PERCENT,
-                scale(daily_drain(usual, history.data_bytes), elapsed_ms, DAY_MS),
-                usual,
-            )
-        }
-    };
-    let peak = known.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
-    let limit = scale(history.data_bytes, percent, 100)
-        .max(scale(peak, PEAK_PERCENT, 100))
-        .max(MIN_LIMIT_BYTES);
+    let elapsed_ms = if is_early { 0 } else { backup.taken_ms.saturating_sub(previous_ms) };
+    let drained = scale(daily_drain(usual, history.data_bytes), elapsed_ms, DAY_MS);
+    let limit = limit_bytes(&history, usual);
     rise.excess_bytes = rise.excess_bytes.saturating_add(bytes).saturating_sub(drained);
     let mut is_unusual = rise.excess_bytes >= limit;
     let is_widespread = backup.touched_bytes()
@@ -401,6 +390,16 @@ fn advance(
         learn(&mut history, backup);
     }
     ChangeAssessment { history, passed_limit_bytes: is_unusual.then_some(limit), compare_with }
+}
+
+/// What raises the alarm for a VM, given those days of its history that were usual.
+fn limit_bytes(history: &ChangeHistory, usual: &[(u64, u64)]) -> u64 {
+    let is_early = usual.len() < MIN_DAYS;
+    let percent = if is_early { EARLY_LIMIT_PERCENT } else { LIMIT_PERCENT };
+    let known_days = if is_early { &history.days[..] } else { usual };
+    let peak = known_days.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
+
+    scale(history.data_bytes, percent, 100).max(scale(peak, PEAK_PERCENT, 100)).max(MIN_LIMIT_BYTES)
 }
 
 fn days_before<'h>(history: &'h ChangeHistory, rise: &ChangeRise) -> &'h [(u64, u64)] {

@@ -3,6 +3,7 @@
 //! The leader reads them itself. A host must not gain access to stored data by reporting unusual figures.
 
 mod queue;
+mod routine;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -22,7 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use self::queue::{ComparisonKey, ComparisonQueue};
 use crate::api::operator::read_access;
-use crate::frontend::{ComparedFiles, FileComparer};
+use crate::frontend::{ComparedFiles, ComparisonDepth, FileComparer};
 use crate::leader::Leader;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -71,9 +72,14 @@ pub(super) fn assess(
     Some(ChangeAssessment { compare_with: change.compare_with.filter(|_| can_compare), ..change })
 }
 
-/// Ends the pending assessments, also those that another leader has left.
+/// Ends the pending assessments, also those that another leader has left, and compares all other
+/// backups in the background.
 pub(crate) async fn keep_concluding(leader: Arc<Leader>) {
-    tokio::join!(conclude_pending(&leader), run_comparisons(&leader));
+    tokio::join!(
+        conclude_pending(&leader),
+        run_comparisons(&leader),
+        routine::keep_comparing(&leader)
+    );
 }
 
 async fn conclude_pending(leader: &Leader) {
@@ -220,20 +226,20 @@ async fn compare(leader: &Leader, key: ComparisonKey) -> ComparedFiles {
         return Answer::unknown(format!("recovery point {} was deleted", key.earlier));
     };
     let after = Point { id: key.point, manifest: key.manifest, ..before.clone() };
-    let changes = compare_points(leader, comparer, &before, &after).await;
+    let compare_with =
+        |earlier| compare_points(leader, comparer, [earlier, &after], ComparisonDepth::Full);
+    let changes = compare_with(&before).await;
     if !matches!(changes, Answer::No) {
         return changes;
     }
 
     let older_points = leader.member().replica().read(|state| stand_ins(state, &before));
     // An older point helps only if the files of the new one can be read.
-    if older_points.is_empty()
-        || matches!(compare_points(leader, comparer, &after, &after).await, Answer::No)
-    {
+    if older_points.is_empty() || matches!(compare_with(&after).await, Answer::No) {
         return Answer::No;
     }
     for older in &older_points {
-        match compare_points(leader, comparer, older, &after).await {
+        match compare_with(older).await {
             Answer::Yes(files) => return Answer::Yes(unusual_change::without_excuses(files)),
             Answer::No => {}
             unknown @ Answer::Unknown { .. } => return unknown,
@@ -256,19 +262,21 @@ fn stand_ins(state: &State, point: &Point) -> Vec<Point> {
 async fn compare_points(
     leader: &Leader,
     comparer: &FileComparer,
-    before: &Point,
-    after: &Point,
+    [before, after]: [&Point; 2],
+    depth: ComparisonDepth,
 ) -> ComparedFiles {
     let points = match [before, after].map(|point| read_access(leader, point, &comparer.reader)) {
         [Ok(before), Ok(after)] => [before, after],
         [Err(status), _] | [_, Err(status)] => return Answer::unknown(status.message()),
     };
 
-    let changes = (comparer.compare)(points).await;
-    tracing::info!(
-        vm = before.vm_name,
-        ?changes,
-        "compared the files with an earlier recovery point"
-    );
+    let changes = (comparer.compare)(points, depth).await;
+    let vm = &before.vm_name;
+    match depth {
+        ComparisonDepth::Full => {
+            tracing::info!(vm, ?changes, "compared the files with an earlier recovery point");
+        }
+        ComparisonDepth::Routine => tracing::debug!(vm, ?changes, "checked for deleted files"),
+    }
     changes
 }

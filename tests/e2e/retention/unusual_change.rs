@@ -1,4 +1,4 @@
-//! A guest rewrites its disk with incompressible data, and the last clean point stays.
+//! A guest rewrites its disk with incompressible data or deletes its files, and the last clean point stays.
 
 use outrider_api::BackupKind;
 use outrider_disk::{ByteRange, RangeSet};
@@ -154,6 +154,45 @@ async fn a_download_is_no_alarm_and_encrypted_files_are_one_and_show_as_a_new_ve
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renamed_share_is_no_alarm_and_a_deleted_one_holds_the_point_before() {
+    if !have_tools() {
+        return;
+    }
+    let fabric = Fabric::start(Plan { hosts: vec!["alpha".into()], ..Plan::default() }).await;
+    let root = fabric.dir().join("root");
+    std::fs::create_dir_all(root.join("finance")).expect("a folder");
+    for number in 0..50 {
+        std::fs::write(root.join(format!("finance/{number}.txt")), "ledger").expect("written");
+    }
+    let image = fabric.dir().join("ext4");
+    run("mke2fs", &["-q", "-t", "ext4", "-b", "4096", "-d", text(&root), text(&image), "16M"]);
+    make(&fabric, "erp", as_vhdx(fabric.dir(), &std::fs::read(&image).expect("just made"))).await;
+    done(&fabric, &["group", "create", "all", "--every", "0s", "--vm", "erp"]);
+    fabric.operator.backed_up("erp", BackupKind::Full).await;
+
+    let back_up_after = async |commands: String| {
+        let script = fabric.dir().join("commands");
+        std::fs::write(&script, commands).expect("written");
+        run("debugfs", &["-w", "-f", text(&script), text(&image)]);
+        fabric.lab.guest_copy("erp", &image, vec![(0, 16 * MIB)]).await.expect("written");
+        let job = fabric.operator.backup("erp", BackupKind::Incremental).await;
+        fabric.operator.done(&job.job_id).await.point_id
+    };
+    let clean = back_up_after("ln finance accounts\nunlink finance\n".into()).await;
+    let deletions = Vec::from_iter((0..40).map(|number| format!("rm accounts/{number}.txt\n")));
+    let emptied = back_up_after(deletions.concat()).await;
+
+    let what = fabric.alarm("unusual-change").await.what;
+    assert!(what.contains("40 of 50 were deleted") && what.contains(&clean), "{what}");
+    let change = fabric.operator.vm("erp").await.expect("known").unusual_change;
+    assert_eq!(change.and_then(|change| change.deletion).expect("a deletion").deleted_files, 40);
+    assert_restores_name_the_clean_point(&fabric, &clean, &emptied);
+
+    done(&fabric, &["vm", "clear-change", "erp", "--expected"]);
+    assert_eq!(fabric.operator.vm("erp").await.expect("known").unusual_change, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_comparison_that_cannot_read_is_shown_and_keeps_all_points_until_it_is_accepted() {
     let coordinator_settings = "retention = { collect_every = \"1s\" }\n".to_owned();
     let plan = Plan { hosts: vec!["alpha".into()], coordinator_settings, ..Plan::default() };
@@ -250,7 +289,7 @@ async fn a_target_that_lists_no_notes_does_not_pass_off_a_changed_point_as_clean
     let folder = fabric.dir().join("usb");
     done(&fabric, &["point", "copy", "--vm", "erp", "--to", text(&folder)]);
     let listed = cli(&fabric, &["point", "list", "--from", text(&folder), "--kit", text(&kit)]);
-    assert!(listed.stdout.contains("may be encrypted"), "{listed:?}");
+    assert!(listed.stdout.contains("follows an unusual change"), "{listed:?}");
 
     done(&fabric, &["vm", "clear-change", "erp", "--expected"]);
     eventually("a note settles the newest point", async || {

@@ -4,27 +4,38 @@ use outrider_api::{Remedy, advice};
 use outrider_process::config::ByteSize;
 use outrider_state::State;
 use outrider_state::inventory::arguments::VmArguments;
+use outrider_state::points::unusual_change::MassDeletion;
 use outrider_state::retention::moment;
 
 use crate::alarm::{Alarm, AlarmCode};
 use crate::remedies::vm_by_name;
+use crate::unusual_change::routine::oldest_waiting;
 
 /// How long after its commit a point may be unchecked if an attempt has failed.
 pub const MAX_FAILING_CHECK_MS: u64 = 5 * 60_000;
 /// The same while its comparison waits for others, or makes progress.
 const MAX_SLOW_CHECK_MS: u64 = 60 * 60_000;
+/// The same for the comparison in the background, which blocks nothing.
+const MAX_ROUTINE_DELAY_MS: u64 = 48 * 60 * 60_000;
 
 pub fn alarms(state: &State) -> Vec<Alarm> {
     let arguments = VmArguments::of(state);
     let alarms = state.unusual_changes().map(|(held, change)| {
         let name = state.vms.get(&held.vm).map_or(&held.vm_name, |vm| &vm.name);
-        let mut what = format!(
-            "VM {name:?} has written {} more incompressible data than usual since {}, as encrypting files \
-             does; recovery point {} is the last one before that, and is held",
-            ByteSize(change.excess_bytes),
-            moment(held.taken_ms),
-            held.id
-        );
+        let since = moment(held.taken_ms);
+        let event = match change.deletion {
+            Some(MassDeletion { deleted_files, folder_files }) => format!(
+                "VM {name:?} has lost most of the files of a folder: {deleted_files} of \
+                 {folder_files} were deleted since {since}"
+            ),
+            None => format!(
+                "VM {name:?} has written {} more incompressible data than usual since {since}, as \
+                 encrypting files does",
+                ByteSize(change.excess_bytes)
+            ),
+        };
+        let mut what =
+            format!("{event}; recovery point {} is the last one before that, and is held", held.id);
         let intact = state.last_intact(held).id;
         if intact != held.id {
             let flaw = if held.tracking_unproven {
@@ -42,17 +53,27 @@ pub fn alarms(state: &State) -> Vec<Alarm> {
                 format!("{what}. Its own check has not finished, so open some of its files, too");
         }
 
-        let clear = |expected| Remedy::ClearChange { vm: vm_by_name(&arguments, &held.vm), expected };
+        let clear =
+            |expected| Remedy::ClearChange { vm: vm_by_name(&arguments, &held.vm), expected };
         let on_disks = state.change_on_disks(&held.vm);
-        let next = if on_disks.is_some_and(|(last_clean, _)| last_clean.id == held.id) {
+        let is_on_disks = on_disks.is_some_and(|(last_clean, _)| last_clean.id == held.id);
+        let next = if is_on_disks && change.deletion.is_some() {
+            advice!(
+                "`outrider files diff` lists them. If nobody meant to delete them, follow \
+                 docs/guides/ransomware.md; otherwise run {}",
+                clear(true)
+            )
+        } else if is_on_disks {
             advice!(
                 "open some of its files. If they are encrypted, follow docs/guides/ransomware.md; \
-                 if not, run {}", clear(true)
+                 if not, run {}",
+                clear(true)
             )
         } else {
             advice!(
                 "a restore or a failover has replaced that data. Once the VM is sound and backed \
-                 up, run {}, which marks the changed points as suspect", clear(false)
+                 up, run {}, which marks the changed points as suspect",
+                clear(false)
             )
         };
 
@@ -94,5 +115,25 @@ pub fn unfinished_checks(state: &State, now_ms: u64) -> Vec<Alarm> {
         );
         alarms.push(Alarm::new(AlarmCode::ChangeUnchecked, format!("vm/{vm}"), what, next));
     }
+    alarms.extend(overdue_routine_comparisons(state, now_ms));
     alarms
+}
+
+fn overdue_routine_comparisons(state: &State, now_ms: u64) -> impl Iterator<Item = Alarm> {
+    let waiting = state.changes.routine.keys().filter_map(|vm| oldest_waiting(state, vm));
+    let overdue = waiting
+        .filter(move |point| now_ms.saturating_sub(point.committed_ms) >= MAX_ROUTINE_DELAY_MS);
+
+    overdue.map(|point| {
+        let name = state.vms.get(&point.vm).map_or(&point.vm_name, |vm| &vm.name);
+        let what = format!(
+            "the backups of VM {name:?} since {} have not been checked for deleted files",
+            moment(point.taken_ms)
+        );
+        let next = advice!(
+            "the check is repeated by itself, and the leader's log says why it fails; see \
+             `outrider status` for faults of storage"
+        );
+        Alarm::new(AlarmCode::ChangeUnchecked, format!("vm/{}", point.vm), what, next)
+    })
 }

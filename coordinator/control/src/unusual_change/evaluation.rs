@@ -4,8 +4,10 @@
 //! `evaluation/figures.txt`. The other test assesses these, and holds the manual to the result. The
 //! constants are tuned on [`TUNING_GUESTS`] only; the manual reports [`TEST_GUESTS`].
 
+mod files;
 mod scenarios;
 mod volume;
+mod workload;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -14,7 +16,8 @@ use std::ops::Range;
 use outrider_proto::ids::PointId;
 use outrider_proto::rpc::FileChanges;
 
-use self::scenarios::{SCENARIOS, Scenario, Workload};
+use self::scenarios::{SCENARIOS, Scenario};
+use self::workload::Workload;
 use super::tests::Guest;
 
 const FIGURES: &str =
@@ -31,11 +34,12 @@ const MIB: u64 = 1 << 20;
 
 /// One line for each guest and scenario: `GUEST SCENARIO PLAIN/SENT...`, in KiB, for each day up to the
 /// alarm. A day whose files were compared continues with `/EARLIER DAY/ENCRYPTED/REPLACED/HARMLESS`.
+/// If its routine comparison has found anything, `+EARLIER DAY/ENCRYPTED/DELETED FILES/OF FILES` follows.
 /// Scenario `history` begins with the full backup.
 #[test]
 #[ignore = "takes minutes; with OUTRIDER_DOCS=write it replaces the recorded figures"]
 fn record() {
-    if !outrider_prerequisites::have(&volume::PROGRAMS) {
+    if !outrider_prerequisites::have(&[&volume::PROGRAMS[..], &volume::MOUNT_PROGRAMS].concat()) {
         return;
     }
     let mut text = String::new();
@@ -56,9 +60,14 @@ fn record() {
         }
         writeln!(text, "{seed} history {}", replay.days.join(" ")).expect("text");
         let history: Vec<&str> = replay.days.iter().map(String::as_str).collect();
-        for scenario in SCENARIOS {
+        for scenario in SCENARIOS.iter().filter(|scenario| scenario.applies_to(seed)) {
             let (mut copy, mut replay) = (workload.fork(), Replay::after(&history));
-            while replay.days.len() < scenario.days && replay.guest.held().is_none() {
+            if let Some(prepare) = scenario.prepare {
+                replay.record(copy.day(prepare), &copy);
+                replay.guest.clear(true);
+            }
+            let days = replay.days.len() + scenario.days;
+            while replay.days.len() < days && replay.guest.held().is_none() {
                 replay.record(copy.day(scenario.act), &copy);
             }
             writeln!(text, "{seed} {} {}", scenario.name, replay.days.join(" ")).expect("text");
@@ -119,11 +128,13 @@ impl Tally {
 fn tally(figures: &str, scenario: &Scenario, guests: Range<u64>) -> Tally {
     let runs = parse(figures);
     let mut tally = Tally::default();
-    for seed in guests {
-        let mut replay = Replay::after(&runs[&(seed, "history")]);
+    for seed in guests.filter(|seed| scenario.applies_to(*seed)) {
+        let (preparation, days) =
+            runs[&(seed, scenario.name)].split_at(scenario.prepare.iter().len());
+        let mut replay = Replay::after(&[&runs[&(seed, "history")], preparation].concat());
         let before = replay.points.clone();
         tally.guests += 1;
-        for (day, figures) in (1..).zip(&runs[&(seed, scenario.name)]) {
+        for (day, figures) in (1..).zip(days) {
             replay.repeat(figures);
             if let Some(held) = replay.guest.held() {
                 tally.alarms += 1;
@@ -162,26 +173,51 @@ impl Replay {
     }
 
     fn record(&mut self, (plain, sent): (u64, u64), workload: &Workload) {
-        let mut numbers = vec![plain >> 10, sent >> 10];
+        let mut day = format!("{}/{}", plain >> 10, sent >> 10);
         self.commit(plain >> 10, sent >> 10, |earlier| {
-            let found = workload.volume.compare_with(earlier);
+            let found = workload.volume.explain_since(earlier);
             let kib = [found.encrypted_bytes, found.replaced_bytes, found.harmless_bytes]
                 .map(|bytes| bytes >> 10);
-            numbers.extend([earlier as u64].into_iter().chain(kib));
+            write!(day, "/{earlier}/{}/{}/{}", kib[0], kib[1], kib[2]).expect("text");
             kib
         });
-        self.days.push(numbers.iter().map(u64::to_string).collect::<Vec<_>>().join("/"));
+        self.compare_routinely(|earlier| {
+            let found = workload.volume.quiet_losses_since(earlier);
+            let figures = [found.encrypted_bytes >> 10, found.deleted_files, found.folder_files];
+            if figures != [0; 3] {
+                write!(day, "+{earlier}/{}/{}/{}", figures[0], figures[1], figures[2])
+                    .expect("text");
+            }
+            figures
+        });
+        self.days.push(day);
     }
 
     fn repeat(&mut self, day: &str) {
-        let numbers: Vec<u64> = day.split('/').map(|it| it.parse().expect("a number")).collect();
-        self.commit(numbers[0], numbers[1], |earlier| {
-            assert_eq!(
-                numbers.get(2),
-                Some(&(earlier as u64)),
-                "the rule has changed: record the figures again"
-            );
-            [numbers[3], numbers[4], numbers[5]]
+        let parse_part = |part: &str| {
+            let numbers = part.split_terminator('/');
+            Vec::from_iter(numbers.map(|number| number.parse::<u64>().expect("a number")))
+        };
+        let found_since = |numbers: &[u64], earlier: usize| {
+            let recorded = numbers.first() == Some(&(earlier as u64));
+            assert!(recorded, "the rule has changed: record the figures again");
+            [numbers[1], numbers[2], numbers[3]]
+        };
+        let (backup, routine) = day.split_once('+').unwrap_or((day, ""));
+        let [backup, routine] = [backup, routine].map(parse_part);
+
+        self.commit(backup[0], backup[1], |earlier| found_since(&backup[2..], earlier));
+        self.compare_routinely(|earlier| {
+            if routine.is_empty() { [0; 3] } else { found_since(&routine, earlier) }
+        });
+    }
+
+    fn compare_routinely(&mut self, mut compare: impl FnMut(usize) -> [u64; 3]) {
+        self.guest.compare_routinely(|earlier, _| {
+            let number = self.points.iter().position(|id| *id == earlier).expect("a backup");
+            let [encrypted_kib, deleted_files, folder_files] = compare(number);
+            let encrypted_bytes = encrypted_kib * MIB;
+            FileChanges { encrypted_bytes, deleted_files, folder_files, ..FileChanges::default() }
         });
     }
 
@@ -189,7 +225,12 @@ impl Replay {
         let point = self.guest.commit(plain * MIB, sent * MIB, |earlier| {
             let found = compare(self.points.iter().position(|id| *id == earlier)?);
             let [encrypted_bytes, replaced_bytes, harmless_bytes] = found.map(|kib| kib * MIB);
-            Some(FileChanges { encrypted_bytes, replaced_bytes, harmless_bytes, random_bytes: 0 })
+            Some(FileChanges {
+                encrypted_bytes,
+                replaced_bytes,
+                harmless_bytes,
+                ..FileChanges::default()
+            })
         });
         self.points.push(point);
     }

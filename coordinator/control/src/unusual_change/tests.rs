@@ -1,4 +1,5 @@
 mod last_clean;
+mod routine;
 
 use outrider_proto::ids::CleanupTaskId;
 use outrider_state::inventory::arguments::VmArguments;
@@ -9,6 +10,7 @@ use outrider_state::retention::{DeleteMode, RetentionChange};
 use outrider_state::testing::{World, attempt};
 use outrider_state::{Change, Outcome};
 
+use super::routine::RoutineComparisons;
 use super::*;
 use crate::alarm_rules::unusual_change::{alarms, unfinished_checks};
 use crate::protection::damage::advice_to_repair;
@@ -94,6 +96,20 @@ impl Guest {
         w.finish(job, epoch, true, None);
         w.apply(Change::SourcesClosed { job, epoch });
         (point, files, at_once)
+    }
+
+    /// Does all that is due in the background. `compare` gets an earlier and a later point.
+    pub(super) fn compare_routinely(
+        &mut self,
+        mut compare: impl FnMut(PointId, PointId) -> FileChanges,
+    ) {
+        let mut comparisons = RoutineComparisons::default();
+        while let Some(next) = comparisons.next(&self.w.state, |_| true) {
+            let files = next.earlier.map(|earlier| compare(earlier, next.point));
+            if let Some(result) = comparisons.conclude(&self.w.state, &next, files) {
+                self.w.apply(Change::EndRoutineComparison(Box::new(result)));
+            }
+        }
     }
 
     /// Commits a backup of compressible data, whose assessment no leader ends.
@@ -301,7 +317,12 @@ fn new_files_excuse_only_their_own_size_and_no_loss_of_old_ones() {
         let [encrypted_bytes, replaced_bytes, harmless_bytes] = gib.map(|gib| gib * GIB);
         let mut guest = Guest::after_usual_days(10);
         guest.commit(20 * GIB, 20 * GIB, |_| {
-            Some(FileChanges { encrypted_bytes, replaced_bytes, harmless_bytes, random_bytes: 0 })
+            Some(FileChanges {
+                encrypted_bytes,
+                replaced_bytes,
+                harmless_bytes,
+                ..Default::default()
+            })
         });
         assert_eq!(guest.held().is_some(), is_alarm, "{gib:?}");
         guest.back_up(0, 5 * GIB);
@@ -328,8 +349,13 @@ fn the_files_decide_about_data_that_an_interrupted_backup_has_sent() {
         for (gib, is_alarm) in cases {
             let [encrypted_bytes, replaced_bytes, random_bytes] = gib.map(|gib| gib * GIB);
             let harmless_bytes = 20 * GIB;
-            let files =
-                Some(FileChanges { encrypted_bytes, replaced_bytes, harmless_bytes, random_bytes });
+            let files = Some(FileChanges {
+                encrypted_bytes,
+                replaced_bytes,
+                harmless_bytes,
+                random_bytes,
+                ..Default::default()
+            });
             let result = assess(&w.state, &vm, &BackupFigures { files, ..backup }, None);
             assert!(result.compare_with.is_some());
             assert_eq!(result.passed_limit_bytes.is_some(), is_alarm, "{gib:?}");

@@ -9,6 +9,7 @@
 //! If damage blocks it, one of them may raise its alarm ahead of its turn.
 
 mod branches;
+mod routine;
 
 use std::collections::BTreeMap;
 
@@ -17,6 +18,7 @@ use outrider_proto::ids::{PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
 pub use self::branches::Clearance;
+pub use self::routine::{ChangeCause, MassDeletion, RoutineAlarm, RoutineProgress, RoutineResult};
 use super::Point;
 use super::ancestry::{Ancestry, LinePosition};
 use crate::retention::Hold;
@@ -42,6 +44,8 @@ pub struct VmChanges {
     /// Why the last attempt to end a pending assessment has failed.
     #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
     pub failures: OrdMap<VmKey, String>,
+    #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
+    pub routine: OrdMap<VmKey, RoutineProgress>,
 }
 
 /// What the backups of a VM have shown. It outlives their recovery points.
@@ -73,7 +77,7 @@ pub struct ChangeRise {
     pub excess_bytes: u64,
 }
 
-/// A rise that has passed the limit of its VM.
+/// A rise that has passed the limit of its VM, or a deletion of many files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnusualChange {
     pub noticed_ms: u64,
@@ -89,6 +93,9 @@ pub struct UnusualChange {
     /// Whether it was noticed while another change of the VM was not cleared yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_repeated: bool,
+    /// Set if files were deleted rather than encrypted. Excess and limit are 0 then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deletion: Option<MassDeletion>,
 }
 
 /// The leader's assessment of a backup.
@@ -126,6 +133,7 @@ impl VmChanges {
             && self.pending.is_empty()
             && self.queued.is_empty()
             && self.failures.is_empty()
+            && self.routine.is_empty()
     }
 }
 
@@ -196,6 +204,7 @@ impl State {
         let history = assessment.history.clone();
         let ancestry = self.stored_point(&point).and_then(|point| point.ancestry.clone());
         self.apply_assessment(vm, ancestry.as_deref(), assessment, now);
+        self.record_threats(now);
 
         let queued = self.changes.queued.remove(vm).unwrap_or_default();
         if let Some((next, later)) = queued.split_first() {
@@ -221,6 +230,7 @@ impl State {
         let queued = self.points.get(&point).filter(|point| self.is_unassessed(point));
         if let Some(Point { vm, ancestry, .. }) = queued.cloned() {
             self.hold_if_unusual(&vm, ancestry.as_deref(), assessment, now);
+            self.record_threats(now);
         }
         Outcome::Done
     }
@@ -283,8 +293,23 @@ impl State {
     ) {
         if let Some(rise) = assessment.history.rise
             && let Some(limit_bytes) = assessment.passed_limit_bytes
-            && self.change_in(vm, ancestry).is_none()
-            && let Some(held) = self.point_to_hold(vm, &rise, ancestry)
+        {
+            let cause = ChangeCause::Encryption { excess_bytes: rise.excess_bytes, limit_bytes };
+            self.hold_before(vm, ancestry, &rise, cause, now);
+        }
+    }
+
+    /// Raises the alarm, unless data of this ancestry has one already.
+    fn hold_before(
+        &mut self,
+        vm: &VmKey,
+        ancestry: Option<&Ancestry>,
+        rise: &ChangeRise,
+        cause: ChangeCause,
+        now: u64,
+    ) {
+        if self.change_in(vm, ancestry).is_none()
+            && let Some(held) = self.point_to_hold(vm, rise, ancestry)
         {
             // The VM may have been restored from a held point, and then attacked again.
             let UnusualChange { mut beginnings, mut unlisted_clean, .. } =
@@ -299,11 +324,10 @@ impl State {
 
             let change = UnusualChange {
                 noticed_ms: now,
-                excess_bytes: rise.excess_bytes,
-                limit_bytes,
                 beginnings,
                 unlisted_clean,
                 is_repeated: self.unusual_change_of(vm).is_some(),
+                ..UnusualChange::caused_by(cause)
             };
             self.changes.unusual.insert(held.id, change);
         }

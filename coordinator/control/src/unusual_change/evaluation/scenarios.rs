@@ -1,40 +1,22 @@
-//! What guests do with their files: ordinary work, maintenance, and encryption.
+//! The harmful and the harmless things that are measured.
 
-use std::ops::RangeInclusive;
-use std::sync::Arc;
+use super::workload::{COMPRESSED, SHARES, Workload};
 
-use rand::rngs::StdRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, RngExt, SeedableRng};
-
-use super::volume::Volume;
-
-/// Size of a guest's files together.
-const DATA_BYTES: usize = 48 << 20;
-/// Kinds of content, as the random bytes in each 256: about the size after compression.
-const DATABASE: usize = 48;
-const TEXT: usize = 72;
-const PROGRAM: usize = 120;
-const DOCUMENT: usize = 216;
-const COMPRESSED: usize = 256;
-/// The files of a file server, an application server, a database server and a media server, by tenths.
-const ROLES: [&[(usize, usize)]; 4] = [
-    &[(DOCUMENT, 4), (TEXT, 3), (COMPRESSED, 2), (DATABASE, 1)],
-    &[(PROGRAM, 6), (TEXT, 3), (DOCUMENT, 1)],
-    &[(DATABASE, 7), (PROGRAM, 2), (TEXT, 1)],
-    &[(COMPRESSED, 8), (PROGRAM, 1), (TEXT, 1)],
-];
-
+#[derive(Clone, Copy)]
 pub(super) struct Scenario {
     pub(super) name: &'static str,
     /// Its row in the manual.
     pub(super) description: &'static str,
     pub(super) is_attack: bool,
+    pub(super) needs_ntfs: bool,
+    /// What happens on the day before. That day counts as history.
+    pub(super) prepare: Option<fn(&mut Workload)>,
     pub(super) days: usize,
     /// What happens on each of these days, besides the ordinary work.
     pub(super) act: fn(&mut Workload),
 }
 
+/// Each one's random numbers depend on its place, so new ones go to the end.
 #[rustfmt::skip]
 pub(super) const SCENARIOS: &[Scenario] = &[
     attack("whole", "all files, in place", 1, |w| w.encrypt(1000..=1000, |_| true)),
@@ -49,6 +31,26 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     harmless("small-archive", "a new archive of 0.5 to 3% of the data", 1, |w| w.add(COMPRESSED, 5..=30)),
     harmless("large-archive", "a new archive of 5 to 20% of the data", 1, |w| w.add(COMPRESSED, 50..=200)),
     harmless("defragmentation", "defragmentation that moves 10 to 50% of the data", 1, |w| w.rewrite(100..=500, None)),
+
+    attack("stubs-copies", "deduplicated files, as new files", 1, Workload::replace_stubs).on_stubs(),
+    attack("stubs-whole", "deduplicated files, which are rehydrated", 1, |w| w.encrypt_rehydrated(|_| true)).on_stubs(),
+    attack("stubs-tenth", "every tenth 4 KiB of the same", 1, |w| w.encrypt_rehydrated(|block| block % 10 == 0)).on_stubs(),
+    attack("stubs-kept", "deduplicated files, which stay stubs", 1, |w| w.encrypt_stubs(|_| true)).on_stubs(),
+    attack("stubs-kept-tenth", "every tenth 4 KiB of those", 1, |w| w.encrypt_stubs(|block| block % 10 == 0)).on_stubs(),
+    harmless("deduplication", "the first deduplication of all files", 1, Workload::deduplicate).on_ntfs(),
+    harmless("rehydration", "3 nights that rehydrate 10 to 30% of the data, and deduplicate the rest", 3, Workload::optimise).on_stubs(),
+
+    attack("wipe", "60 to 100% of all files", 1, |w| w.delete_files("", 60..=100)),
+    attack("share", "70 to 100% of one of four shares", 1, |w| w.delete_files(SHARES[0], 70..=100)).on_shares(),
+    attack("bin", "one of four shares, into the recycle bin", 1, |w| w.rename_share(".Trash-0")).on_shares(),
+    attack("drain", "25% of the rest of one share a day, for 4 days", 4, |w| w.delete_files(SHARES[0], 25..=25)).on_shares(),
+    harmless("tidying", "10 to 40% of a share are deleted", 1, |w| w.delete_files(SHARES[0], 10..=40)).on_shares(),
+    harmless("renaming", "a share is renamed", 1, |w| w.rename_share("renamed")).on_shares(),
+    harmless("moving", "a share is copied, and deleted on the same or the next day", 2, Workload::move_share).on_shares(),
+    harmless("cleaning", "temporary files, logs and dumps are deleted", 1, Workload::clean).after(Workload::litter),
+    harmless("rotation", "a folder of daily exports replaces the one before", 2, Workload::rotate).after(Workload::rotate),
+    harmless("upgrade", "a program's old version is deleted", 1, |w| w.delete_files("opt", 100..=100)).after(Workload::install_program),
+    harmless("relocation", "defragmentation of 10 to 50% of the data that keeps the names", 1, |w| w.relocate(100..=500)),
 ];
 
 const fn attack(
@@ -57,7 +59,7 @@ const fn attack(
     days: usize,
     act: fn(&mut Workload),
 ) -> Scenario {
-    Scenario { name, description, is_attack: true, days, act }
+    Scenario { name, description, is_attack: true, needs_ntfs: false, prepare: None, days, act }
 }
 
 const fn harmless(
@@ -66,150 +68,27 @@ const fn harmless(
     days: usize,
     act: fn(&mut Workload),
 ) -> Scenario {
-    Scenario { name, description, is_attack: false, days, act }
+    Scenario { is_attack: false, ..attack(name, description, days, act) }
 }
 
-#[derive(Clone)]
-struct GuestFile {
-    name: String,
-    kind: usize,
-    content: Arc<Vec<u8>>,
-    is_encrypted: bool,
-}
-
-/// A guest. Its seed decides its role, its file system and its habits.
-pub(super) struct Workload {
-    pub(super) volume: Volume,
-    rng: StdRng,
-    files: Vec<GuestFile>,
-    /// The share of its data that it changes on a typical day, in thousandths.
-    daily_permille: usize,
-    /// The size of its weekly archive in the same unit; 0: it makes none.
-    archive_permille: usize,
-    today: usize,
-}
-
-impl Workload {
-    pub(super) fn install(seed: u64) -> Self {
-        let mut rng = StdRng::seed_from_u64(seed);
-        let daily_permille = rng.random_range(4..=25);
-        let archive_permille = if rng.random_bool(0.4) { rng.random_range(10..=40) } else { 0 };
-        let volume = Volume::format(seed.is_multiple_of(2));
-        let mut guest =
-            Self { volume, rng, files: Vec::new(), daily_permille, archive_permille, today: 0 };
-        let role = ROLES[usize::try_from(seed / 2 % 4).expect("small")];
-        for _ in 0..10 {
-            for (kind, tenths) in role {
-                guest.add(*kind, tenths * 10..=tenths * 10);
-            }
-        }
-        guest
+impl Scenario {
+    const fn after(self, prepare: fn(&mut Workload)) -> Self {
+        Self { prepare: Some(prepare), ..self }
     }
 
-    pub(super) fn fork(&mut self) -> Self {
-        let (volume, rng) = (self.volume.fork(), StdRng::from_rng(&mut self.rng));
-        Self { volume, rng, files: self.files.clone(), ..*self }
+    const fn on_ntfs(self) -> Self {
+        Self { needs_ntfs: true, ..self }
     }
 
-    pub(super) fn back_up(&mut self) -> (u64, u64) {
-        self.volume.back_up()
+    const fn on_stubs(self) -> Self {
+        self.on_ntfs().after(Workload::deduplicate)
     }
 
-    /// A day's work, then `act`, then a backup.
-    pub(super) fn day(&mut self, act: fn(&mut Self)) -> (u64, u64) {
-        self.today += 1;
-        let usual = if self.today % 7 < 2 { self.daily_permille / 4 } else { self.daily_permille };
-        for at in self.choose(usual / 3..=usual * 2) {
-            let file = self.files[at].clone();
-            self.overwrite(at, |guest| guest.content(file.kind, file.content.len()));
-        }
-        if self.archive_permille > 0 && self.today.is_multiple_of(7) {
-            if self.today > 7 {
-                self.volume.delete("weekly");
-            }
-            let archive = self.content(COMPRESSED, DATA_BYTES / 1000 * self.archive_permille);
-            self.volume.create("weekly", &archive);
-        }
-        act(self);
-        self.back_up()
+    const fn on_shares(self) -> Self {
+        self.after(Workload::sort_into_shares)
     }
 
-    fn update(&mut self) {
-        let permille = self.rng.random_range(30..=100);
-        self.add(COMPRESSED, permille * 2 / 5..=permille * 2 / 5);
-        self.add(PROGRAM, permille..=permille);
-    }
-
-    /// Adds files of 32 to 512 KiB.
-    fn add(&mut self, kind: usize, permille: RangeInclusive<usize>) {
-        let mut left = DATA_BYTES / 1000 * self.rng.random_range(permille);
-        while left >= 4096 {
-            let lower = 32 << 10 << self.rng.random_range(0..4);
-            let length = left.min(self.rng.random_range(lower..lower * 2));
-            let (name, content) = (format!("f{}", self.files.len()), self.content(kind, length));
-            self.volume.create(&name, &content);
-            self.files.push(GuestFile {
-                name,
-                kind,
-                content: Arc::new(content),
-                is_encrypted: false,
-            });
-            left -= length;
-        }
-    }
-
-    /// Writes files anew and deletes the old ones, with content of this kind or with their own.
-    fn rewrite(&mut self, permille: RangeInclusive<usize>, kind: Option<usize>) {
-        for at in self.choose(permille) {
-            let old = self.files[at].clone();
-            let new = kind.map(|kind| Arc::new(self.content(kind, old.content.len())));
-            let file = &mut self.files[at];
-            (file.name, file.content) = (format!("{}.new", old.name), new.unwrap_or(old.content));
-            self.volume.create(&file.name, &file.content);
-            self.volume.delete(&old.name);
-        }
-    }
-
-    /// Replaces the chosen blocks of files with random bytes, which is what a cipher's output looks like.
-    fn encrypt(&mut self, permille: RangeInclusive<usize>, is_chosen: fn(usize) -> bool) {
-        for at in self.choose(permille) {
-            self.files[at].is_encrypted = true;
-            self.overwrite(at, |guest| {
-                let mut content = guest.files[at].content.to_vec();
-                let blocks = content.chunks_mut(4096).enumerate().filter(|(n, _)| is_chosen(*n));
-                blocks.for_each(|(_, block)| guest.rng.fill_bytes(block));
-                content
-            });
-        }
-    }
-
-    fn overwrite(&mut self, at: usize, make: impl FnOnce(&mut Self) -> Vec<u8>) {
-        self.files[at].content = Arc::new(make(self));
-        self.volume.overwrite(&self.files[at].name, &self.files[at].content);
-    }
-
-    /// Unencrypted files that make up about this share of the data.
-    fn choose(&mut self, permille: RangeInclusive<usize>) -> Vec<usize> {
-        let mut left = (DATA_BYTES / 1000 + 1) * self.rng.random_range(permille);
-        let mut all: Vec<usize> = (0..self.files.len()).collect();
-        all.shuffle(&mut self.rng);
-        all.retain(|at| {
-            let file = &self.files[*at];
-            let rest = left.checked_sub(file.content.len()).filter(|_| !file.is_encrypted);
-            left = rest.unwrap_or(left);
-            rest.is_some()
-        });
-        all
-    }
-
-    fn content(&mut self, kind: usize, length: usize) -> Vec<u8> {
-        let mut content = vec![0; length];
-        self.rng.fill_bytes(&mut content);
-        for part in content.chunks_mut(256) {
-            let start = kind.min(part.len());
-            let regular = &mut part[start..];
-            regular.copy_from_slice(&[b' '; 256][..regular.len()]);
-        }
-        content
+    pub(super) fn applies_to(&self, seed: u64) -> bool {
+        !self.needs_ntfs || Workload::has_ntfs(seed)
     }
 }

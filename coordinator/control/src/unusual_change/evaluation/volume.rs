@@ -2,21 +2,27 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom, Write};
-use std::process::Command;
+use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
 use outrider_disk::{DiskError, DiskInfo, RangeSet, ReadDisk};
-use outrider_files::{GuestSource, Volumes};
+use outrider_files::changes::Comparison;
+use outrider_files::{GuestSource, OpenedPoint};
 use outrider_proto::ids::{ChunkId, DomainId, FabricId, KeyEpoch, WriterId};
 use outrider_proto::record::Kind;
 use outrider_proto::rpc::FileChanges;
 use outrider_proto::seal::{DomainKeys, Key32, Sealer};
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rustix::fs::{XattrFlags, lremovexattr, lsetxattr};
 use tempfile::TempDir;
 
 pub(super) const PROGRAMS: [&str; 4] = ["mkntfs", "ntfscp", "mke2fs", "debugfs"];
+/// For folders and stubs on NTFS. They need the right to mount.
+pub(super) const MOUNT_PROGRAMS: [&str; 2] = ["ntfs-3g", "umount"];
+const REPARSE_ATTRIBUTE: &str = "system.ntfs_reparse_data";
+/// The tag of Data Deduplication, and eight bytes.
+const REPARSE_POINT: &[u8] = b"\x13\0\0\x80\x08\0\0\0anything";
 const IMAGE_BYTES: usize = 112 << 20;
 const BLOCK_BYTES: usize = 4096;
 /// The smallest chunk size, because the images are small.
@@ -24,7 +30,9 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 pub(super) struct Volume {
     dir: TempDir,
-    is_ntfs: bool,
+    pub(super) is_ntfs: bool,
+    /// Runs from the first change that needs it to the next backup.
+    ntfs_driver: Option<Child>,
     /// The chunks of all backups so far.
     stored: HashMap<ChunkId, Arc<[u8]>>,
     backups: Vec<Arc<Snapshot>>,
@@ -59,6 +67,7 @@ impl Volume {
         let volume = Self {
             dir: tempfile::tempdir().expect("a folder"),
             is_ntfs,
+            ntfs_driver: None,
             stored: [].into(),
             backups: Vec::new(),
         };
@@ -77,12 +86,17 @@ impl Volume {
         Self {
             dir,
             is_ntfs: self.is_ntfs,
+            ntfs_driver: None,
             stored: self.stored.clone(),
             backups: self.backups.clone(),
         }
     }
 
     pub(super) fn create(&self, name: &str, content: &[u8]) {
+        if self.ntfs_driver.is_some() {
+            return std::fs::write(self.dir.path().join("mounted").join(name), content)
+                .expect("written");
+        }
         std::fs::write(self.dir.path().join("content"), content).expect("written");
         match self.is_ntfs {
             true => self.run("ntfscp", &["-q", "image", "content", name]),
@@ -90,7 +104,77 @@ impl Volume {
         };
     }
 
-    /// Frees a file's blocks. The NTFS tools cannot unlink, so an empty file remains there.
+    pub(super) fn create_folder(&mut self, name: &str) {
+        if self.is_ntfs {
+            return std::fs::create_dir(self.mounted(name)).expect("created");
+        }
+        self.debugfs(&format!("mkdir {name}"));
+    }
+
+    pub(super) fn rename(&mut self, name: &str, new_name: &str) {
+        if self.is_ntfs {
+            return std::fs::rename(self.mounted(name), self.mounted(new_name)).expect("renamed");
+        }
+        self.debugfs(&format!("ln {name} {new_name}"));
+        self.debugfs(&format!("unlink {name}"));
+    }
+
+    pub(super) fn remove(&mut self, name: &str) {
+        if self.is_ntfs {
+            return std::fs::remove_file(self.mounted(name)).expect("removed");
+        }
+        self.delete(name);
+    }
+
+    /// Leaves what Data Deduplication leaves: a sparse file with a reparse point. It has only these
+    /// blocks, by their numbers.
+    pub(super) fn make_stub(&mut self, name: &str, size: usize, blocks: &[(usize, &[u8])]) {
+        let mut file = File::create(self.mounted(name)).expect("emptied");
+        file.set_len(size as u64).expect("sized");
+        for (number, block) in blocks {
+            file.seek(SeekFrom::Start((number * BLOCK_BYTES) as u64)).expect("sought");
+            file.write_all(block).expect("written");
+        }
+        drop(file);
+        lsetxattr(self.mounted(name), REPARSE_ATTRIBUTE, REPARSE_POINT, XattrFlags::empty())
+            .expect("a reparse point");
+    }
+
+    /// Turns stubs into plain files with their own blocks.
+    pub(super) fn remove_reparse_points<'n>(&mut self, names: impl Iterator<Item = &'n str>) {
+        for name in names {
+            lremovexattr(self.mounted(name), REPARSE_ATTRIBUTE).expect("a stub");
+        }
+        // The kernel takes them for links until it sees them anew.
+        self.unmount();
+    }
+
+    /// The path of a file while NTFS is mounted.
+    fn mounted(&mut self, name: &str) -> PathBuf {
+        let root = self.dir.path().join("mounted");
+        if self.ntfs_driver.is_none() {
+            std::fs::create_dir_all(&root).expect("a folder");
+            let program = outrider_prerequisites::program("ntfs-3g").expect("installed");
+            let mut command = Command::new(program);
+            command.args(["-o", "no_detach,big_writes", "image", "mounted"]);
+            command.current_dir(self.dir.path()).stdout(Stdio::null()).stderr(Stdio::piped());
+            let driver = self.ntfs_driver.insert(command.spawn().expect("started"));
+
+            let messages = BufReader::new(driver.stderr.as_mut().expect("piped")).lines();
+            let is_mounted = messages.map_while(Result::ok).any(|line| line.contains("Mounted"));
+            assert!(is_mounted, "ntfs-3g needs the right to mount with FUSE");
+        }
+        root.join(name)
+    }
+
+    fn unmount(&mut self) {
+        if let Some(mut driver) = self.ntfs_driver.take() {
+            self.run("umount", &["mounted"]);
+            driver.wait().expect("ended");
+        }
+    }
+
+    /// Frees a file's blocks. NTFS is not mounted for this, so an empty file remains there.
     pub(super) fn delete(&self, name: &str) {
         match self.is_ntfs {
             true => self.create(name, &[]),
@@ -120,6 +204,7 @@ impl Volume {
 
     /// Deduplicates and seals the image as an agent does. Returns the new bytes before and after.
     pub(super) fn back_up(&mut self) -> (u64, u64) {
+        self.unmount();
         let keys = DomainKeys {
             domain: DomainId::from_bytes([1; 16]),
             id_key: Key32([2; 32]),
@@ -150,19 +235,18 @@ impl Volume {
         (plain, sent)
     }
 
-    /// Compares the files of the last backup with those of an earlier one, by its number from 0.
-    pub(super) fn compare_with(&self, backup: usize) -> FileChanges {
-        let [before, after] = [backup, self.backups.len() - 1].map(|number| {
-            let disk = self.backups[number].clone();
-            Volumes::open(vec![GuestSource {
-                slot: String::new(),
-                name: String::new(),
-                disk,
-                left_out: RangeSet::new(),
-            }])
-        });
-        outrider_files::changes::compare(&before, &after, &|_, _| false, &|| true)
-            .expect("readable")
+    /// The last backup, and an earlier one by its number from 0, as disks.
+    pub(super) fn disks_since(&self, backup: usize) -> [Arc<dyn ReadDisk>; 2] {
+        [backup, self.backups.len() - 1].map(|number| self.backups[number].clone() as _)
+    }
+
+    pub(super) fn explain_since(&self, backup: usize) -> FileChanges {
+        compare(self.disks_since(backup).map(|disk| vec![disk]), |points| points.explain().ok()?)
+    }
+
+    pub(super) fn quiet_losses_since(&self, backup: usize) -> FileChanges {
+        let disks = self.disks_since(backup).map(|disk| vec![disk]);
+        compare(disks, |points| points.find_quiet_losses().ok()?)
     }
 
     fn debugfs(&self, command: &str) -> String {
@@ -181,61 +265,30 @@ impl Volume {
     }
 }
 
-#[test]
-fn renamed_and_new_files_are_judged_by_their_content() {
-    if !outrider_prerequisites::have(&PROGRAMS) {
-        return;
+impl Drop for Volume {
+    fn drop(&mut self) {
+        self.unmount();
     }
-    const BYTES: usize = 64 << 10;
-    let (mut volume, text, mut noise) = (Volume::format(false), vec![b't'; BYTES], vec![0; BYTES]);
-    StdRng::seed_from_u64(1).fill_bytes(&mut noise);
-    volume.create("moved", &text);
-    volume.create("locked", &text);
-    volume.back_up();
-    volume.overwrite("locked", &[&noise[..BLOCK_BYTES], &text[BLOCK_BYTES..]].concat());
-    for name in ["moved", "locked"] {
-        volume.debugfs(&format!("ln {name} {name}.new"));
-        volume.debugfs(&format!("unlink {name}"));
-    }
-    volume.create("download", &noise);
-    volume.back_up();
-    let found = volume.compare_with(0);
-    let figures = [found.encrypted_bytes, found.replaced_bytes, found.random_bytes];
-    assert_eq!(figures.map(|bytes| bytes / BYTES as u64), [1, 0, 1], "{found:?}");
 }
 
-#[test]
-fn beside_an_unreadable_volume_only_incompressible_data_is_harmless() {
-    const BYTES: usize = 64 << 10;
-    if !outrider_prerequisites::have(&PROGRAMS) {
-        return;
-    }
-    let mut noise = vec![0; BYTES];
-    StdRng::seed_from_u64(1).fill_bytes(&mut noise);
+/// A disk with these bytes, which must fill whole chunks.
+pub(super) fn raw_disk(bytes: &[u8]) -> Arc<dyn ReadDisk> {
+    let chunks = bytes.chunks(CHUNK_BYTES).map(Arc::from).collect();
+    Arc::new(Snapshot { info: DiskInfo::raw(bytes.len() as u64), chunks })
+}
 
-    let mut volume = Volume::format(false);
-    volume.create("table", &vec![b'a'; BYTES]);
-    volume.back_up();
-    volume.overwrite("table", &vec![b'b'; BYTES]);
-    volume.create("log", &vec![b'l'; BYTES]);
-    volume.create("download", &noise);
-    volume.back_up();
-
-    let unreadable = Arc::new(Snapshot {
-        info: DiskInfo::raw(16 * CHUNK_BYTES as u64),
-        chunks: vec![Arc::from(noise); 16],
-    });
-    let source = |disk: Arc<Snapshot>| GuestSource {
-        slot: String::new(),
+/// Compares an earlier and a later point with these disks.
+pub(super) fn compare(
+    disks: [Vec<Arc<dyn ReadDisk>>; 2],
+    method: impl FnOnce(&Comparison<'_>) -> Option<FileChanges>,
+) -> FileChanges {
+    let source = |(slot, disk): (usize, _)| GuestSource {
+        slot: slot.to_string(),
         name: String::new(),
         disk,
         left_out: RangeSet::new(),
     };
-    let [before, after] = [0, 1].map(|number| {
-        Volumes::open(vec![source(volume.backups[number].clone()), source(unreadable.clone())])
-    });
-    let found = outrider_files::changes::compare(&before, &after, &|_, _| false, &|| true);
-
-    assert_eq!(found.expect("readable").harmless_bytes, BYTES as u64);
-    assert_eq!(volume.compare_with(0).harmless_bytes, 3 * BYTES as u64);
+    let [earlier, later] = &disks
+        .map(|disks| OpenedPoint::of_sources(disks.into_iter().enumerate().map(source).collect()));
+    method(&Comparison { earlier, later, goes_on: &|| true }).expect("readable")
 }
