@@ -2,6 +2,7 @@
 
 pub mod actor;
 pub mod passwords;
+pub(crate) mod reads;
 pub mod scope;
 pub(crate) mod values;
 pub(crate) mod wording;

@@ -6,6 +6,7 @@ mod gaps;
 pub mod history;
 pub mod monthly;
 pub mod recorder;
+mod threats;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -30,12 +31,13 @@ use crate::leader::Leader;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Records conditions, and keeps the report on each month. Runs until it is dropped.
+/// Records conditions and threats, and keeps the report on each month. Runs until it is dropped.
 pub async fn run(leader: Arc<Leader>) {
     let mut recorder = recorder::ConditionRecorder::default();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         recorder.observe(&leader).await;
+        threats::record(&leader).await;
         monthly::save_due(&leader).await;
     }
 }
@@ -62,8 +64,6 @@ pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> 
     restores.extend(log().filter(|(_, it)| asked.contains(&it.at_ms)).filter_map(aborted_switch));
     restores.sort_by_key(|restore| std::cmp::Reverse(restore.ended_unix_ms));
     let changes = log().filter(|(_, entry)| asked.contains(&entry.at_ms) && is_change(entry));
-    let truncation =
-        log().last().filter(|(number, oldest)| *number > 0 && oldest.at_ms > asked.start);
     ProtectionReport {
         has_more: false,
         created_unix_ms: now_ms,
@@ -84,6 +84,7 @@ pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> 
         since_first_backup: count(|vm| vm.protected_since_unix_ms.is_some()),
         proven: count(|vm| vm.throughout.is_some() && vm.proven_unix_ms.is_some()),
         missed_objectives: count(|vm| !vm.missed_objectives.is_empty()),
+        threatened: count(|vm| !vm.threats.is_empty()),
         outages: history.outages,
         recorded_from_unix_ms: history.recorded_from_ms,
         days: days::count(state, &(history.from_ms..asked.end), &TimeZone::UTC),
@@ -92,12 +93,12 @@ pub fn build(leader: &Leader, state: &State, asked: Range<u64>, now_ms: u64) -> 
         policies,
         restores,
         changes: Some(changes.map(audit_entry).collect()),
-        changes_from_unix_ms: truncation.map(|(_, oldest)| oldest.at_ms),
+        changes_from_unix_ms: state.audit.complete_since_ms().filter(|ms| *ms > asked.start),
         months: Vec::new(),
     }
 }
 
-/// Logins are only in the audit log. So are the single points that a read opens.
+/// Logins are only in the audit log. So is the entry that 0.6 has made for each opened point.
 fn is_change(entry: &audit::AuditEntry) -> bool {
     !entry.action.starts_with("log ") && entry.action != "open recovery point"
 }
@@ -114,14 +115,27 @@ fn aborted_switch((_, entry): (u64, &audit::AuditEntry)) -> Option<ReportedResto
         ended_unix_ms: entry.at_ms,
         took_ms: 0,
         failure: Some(why.to_owned()),
+        is_doubtful: false,
     })
 }
 
 /// A numbered entry of the audit log, as the API shows it.
 pub fn audit_entry((number, entry): (u64, &audit::AuditEntry)) -> AuditEntry {
-    let audit::AuditEntry { at_ms, by, from, action, object, values, refused, chain } =
-        entry.clone();
-    AuditEntry { number, unix_ms: at_ms, by, from, action, object, values, refused, chain }
+    let entry = entry.clone();
+
+    AuditEntry {
+        number,
+        unix_ms: entry.at_ms,
+        by: entry.by,
+        from: entry.from,
+        action: entry.action,
+        object: entry.object,
+        values: entry.values,
+        refused: entry.refused,
+        chain: entry.chain,
+        previous_chain: entry.previous_chain,
+        category: entry.category.as_str().to_owned(),
+    }
 }
 
 fn policy(state: &State, id: GroupId, group: &Group) -> ReportedPolicy {
@@ -226,6 +240,7 @@ fn restores(state: &State, period: &Range<u64>) -> impl Iterator<Item = Reported
             took_ms: began_ms.map_or(0, |began_ms| at_ms.saturating_sub(began_ms)),
             failure: (end == JobEnd::Failed || !job.error_code.is_empty())
                 .then(|| job.message.clone()),
+            is_doubtful: state.has_read_doubtful_point(job),
         })
     })
 }

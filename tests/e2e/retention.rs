@@ -2,6 +2,7 @@
 
 #[cfg(target_os = "linux")]
 pub(crate) mod clocks;
+mod evidence;
 pub(crate) mod lifecycle;
 #[cfg(target_os = "linux")]
 pub(crate) mod locks;

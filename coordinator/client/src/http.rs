@@ -46,8 +46,10 @@ impl Operator {
     fn send(
         &self,
         declaration: &Declaration,
-        request: rpc::PassRequest,
+        mut request: rpc::PassRequest,
     ) -> Pending<'_, Result<Answer, Status>> {
+        request.headers.extend(self.read_purpose_header());
+
         let Declaration { wait, has_coded_objections, .. } = *declaration;
         let delivery = match declaration.is_idempotent {
             true => Delivery::AtLeastOnce,

@@ -10,6 +10,7 @@ mod outage;
 mod password;
 mod points;
 mod progress;
+mod read_purpose;
 mod restores;
 pub mod standbys;
 mod status;
@@ -23,9 +24,11 @@ use std::time::Duration;
 
 use outage::LeaderContact;
 pub use outage::{OUTAGE_TIMEOUT, OutageEvent};
+use outrider_api::ReadPurpose;
 use outrider_process::identity::renewal::renew;
 use outrider_process::identity::{Identity, unix_now};
 use outrider_process::net::leader::{Delivery, LeaderClient};
+use parking_lot::Mutex;
 pub use password::new_password;
 pub use progress::JobProgress;
 pub use status::NO_MAJORITY;
@@ -50,6 +53,8 @@ pub struct Operator {
     /// Whether a renewal of the certificate was already attempted.
     renewed: AtomicBool,
     contact: LeaderContact,
+    /// What the audit log says about the recovery points that this client reads.
+    read_purpose: Mutex<Option<ReadPurpose>>,
 }
 
 impl Operator {
@@ -57,7 +62,10 @@ impl Operator {
     pub fn new(members: Vec<String>, identity: Arc<Identity>, timeout: Duration) -> Self {
         let leader = LeaderClient::new(members.clone(), Arc::clone(&identity));
         let contact = LeaderContact::default();
-        Self { leader, members, identity, timeout, renewed: AtomicBool::new(false), contact }
+        let renewed = AtomicBool::new(false);
+        let read_purpose = Mutex::default();
+
+        Self { leader, members, identity, timeout, renewed, contact, read_purpose }
     }
 
     /// Calls `on_outage` when [`Self::outlast`] begins to wait for a leader, and when one is back.

@@ -8,6 +8,7 @@ use openraft::{
 };
 use outrider_process::runtime::blocking;
 use outrider_state::Outcome;
+use outrider_state::access::audit::AuditEntry;
 use tokio::fs::File;
 
 use crate::replica::{AppliedState, Replica};
@@ -59,9 +60,25 @@ impl RaftStateMachine<Types> for StateMachine {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        Ok(self
-            .replica
-            .update(|applied| entries.into_iter().map(|entry| applied.apply(entry)).collect()))
+        let mut audit_entries = Vec::new();
+        let outcomes = self.replica.update(|applied| {
+            let apply = |entry| {
+                let first_number = applied.state.audit.next_number();
+                let outcome = applied.apply(entry);
+                audit_entries.extend(applied.state.audit.since(first_number));
+                outcome
+            };
+            entries.into_iter().map(apply).collect()
+        });
+
+        // The state keeps only the latest entries.
+        for (number, entry) in audit_entries {
+            let AuditEntry { at_ms, by, from, action, object, values, refused, chain, .. } = entry;
+            tracing::info!(
+                number, at_ms, by, from, action, object, values, refused, chain, "audit"
+            );
+        }
+        Ok(outcomes)
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {

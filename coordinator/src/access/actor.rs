@@ -6,11 +6,13 @@
 
 use std::cell::Cell;
 
+use outrider_settings::role::UserRole;
 use outrider_state::State;
-use outrider_state::access::audit::AuditedChange;
+use outrider_state::access::audit::{AuditCategory, AuditedChange};
 use outrider_state::access::users::{UserChange, UserRefusal};
 use outrider_state::change::Change;
 use outrider_state::offsite::{CopyUpdate, TargetChange};
+use outrider_state::retention::RetentionChange;
 
 use crate::access::scope::Scope;
 use crate::access::wording::describe;
@@ -28,6 +30,8 @@ pub struct Actor {
     /// Address of the client. Empty if unknown.
     pub from: String,
     pub scope: Scope,
+    /// `None` for the coordinator's own checks, and before a login.
+    pub role: Option<UserRole>,
 }
 
 /// Who asks for a change that is outside of their scope.
@@ -41,6 +45,11 @@ pub fn out_of_scope(state: &State, change: &Change) -> Option<UserRefusal> {
 /// The name of the current task's actor.
 pub(crate) fn name() -> String {
     ACTOR.try_with(|actor| actor.name.clone()).unwrap_or_default()
+}
+
+/// The name and the address of the current task's actor.
+pub(crate) fn name_and_address() -> Option<(String, String)> {
+    ACTOR.try_with(|actor| (actor.name.clone(), actor.from.clone())).ok()
 }
 
 /// The scope of the current task's actor.
@@ -68,17 +77,54 @@ pub(crate) fn entry_for(state: &State, change: &Change) -> Option<AuditedChange>
     if matches!(change, Change::Audited(_)) || only_looks(change) {
         return None;
     }
-    entry(|| {
+    let mut entry = entry(|| {
         let (action, object) = describe(state, change);
         (action.to_owned(), object)
-    })
+    })?;
+
+    if is_login(change) {
+        entry.category = AuditCategory::Login;
+    }
+    Some(entry)
 }
 
 fn entry(describe: impl FnOnce() -> (String, String)) -> Option<AuditedChange> {
-    let Actor { name: by, from, .. } = ACTOR.try_with(Clone::clone).ok()?;
-    let _ = HAS_ENTRY.try_with(|has_entry| has_entry.set(true));
+    let Actor { name: by, from, role, .. } = ACTOR.try_with(Clone::clone).ok()?;
+    notice_entry();
+
+    let category = match role {
+        None | Some(UserRole::Admin) => AuditCategory::Change,
+        Some(UserRole::Operator | UserRole::RestoreOperator) => AuditCategory::Operation,
+        Some(UserRole::Viewer | UserRole::Auditor) => AuditCategory::Login,
+    };
     let (action, object) = describe();
-    Some(AuditedChange { by, from, action, object, values: String::new(), change: None })
+    Some(AuditedChange { by, from, action, object, values: String::new(), change: None, category })
+}
+
+/// The current call needs no further entry.
+pub(crate) fn notice_entry() {
+    let _ = HAS_ENTRY.try_with(|has_entry| has_entry.set(true));
+}
+
+/// While a member of 0.6 remains, all entries share one bound.
+pub(crate) fn with_known_category(state: &State, mut change: Change) -> Change {
+    if !state.members.knows(&change)
+        && let Change::Audited(entry) = &mut change
+    {
+        entry.category = AuditCategory::Change;
+    }
+    change
+}
+
+fn is_login(change: &Change) -> bool {
+    let Change::Users(change) = change else { return false };
+
+    matches!(
+        **change,
+        UserChange::BeginSession { .. }
+            | UserChange::EndSession { .. }
+            | UserChange::ProviderLogin { .. }
+    )
 }
 
 /// Whether the change only records what a user has seen, a part of a login, or how a test has ended.
@@ -91,6 +137,9 @@ fn only_looks(change: &Change) -> bool {
             matches!(offsite.change, TargetChange::Update { update: CopyUpdate::Failing(_), .. })
         }
         Change::AlertSent(_) => true,
+        // The entry of the command that reads the point covers these.
+        Change::Retention(change) => matches!(**change, RetentionChange::Read { .. }),
+        Change::Verified { check, .. } => check.failure.is_empty(),
         _ => false,
     }
 }
@@ -98,6 +147,13 @@ fn only_looks(change: &Change) -> bool {
 /// An audit entry for an action that does not change the state. `None` without an actor.
 pub fn noted(action: &str, object: &str) -> Option<Change> {
     entry(|| (action.to_owned(), object.to_owned())).map(|entry| Change::Audited(Box::new(entry)))
+}
+
+/// The same for a read of recovery points.
+pub(super) fn noted_read(action: &str, object: &str) -> Option<Change> {
+    let entry = entry(|| (action.to_owned(), object.to_owned()))?;
+
+    Some(Change::Audited(Box::new(AuditedChange { category: AuditCategory::Read, ..entry })))
 }
 
 #[cfg(test)]

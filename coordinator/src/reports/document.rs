@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use maud::{DOCTYPE, Markup, html};
 use outrider_api::{
     AuditEntry, NOT_RECORDED, ProtectionGap, ProtectionReport, ReportedPolicy, ReportedRestore,
-    VmProtection, text,
+    ReportedThreat, VmProtection, text,
 };
 use outrider_proto::workload::{Objective, WorkloadKind};
 use outrider_settings::value::period;
@@ -31,6 +31,16 @@ fn verdict(report: &ProtectionReport) -> String {
     let ProtectionReport { scheduled, throughout, since_first_backup: newer, .. } = *report;
     let share = |count| format!("{count} of {scheduled} scheduled workloads");
     match (scheduled.saturating_sub(throughout + newer), report.missed_objectives) {
+        _ if report.threatened > 0 => {
+            let ProtectionReport { threatened, total, .. } = report;
+            let with_gaps = report.vms.iter().filter(|vm| !vm.gaps.is_empty()).count();
+            let gaps =
+                if with_gaps > 0 { format!(", and {with_gaps} had gaps") } else { String::new() };
+            format!(
+                "Not fully protected: {threatened} of {total} workloads had an unusual change or \
+                 a finding{gaps}."
+            )
+        }
         _ if scheduled == 0 && report.vms.iter().any(|vm| vm.awaits_first_run) => {
             "No gaps, but no workload has had its first run yet.".to_owned()
         }
@@ -47,6 +57,9 @@ fn verdict(report: &ProtectionReport) -> String {
 /// All that an auditor has to look at, one line each.
 fn exceptions(report: &ProtectionReport) -> Vec<String> {
     let mut all = Vec::new();
+    for vm in &report.vms {
+        all.extend(vm.threats.iter().map(|found| format!("{}: {}", label(vm), threat(found))));
+    }
     if report.from_unix_ms > report.asked_from_unix_ms {
         all.push(format!(
             "The history before {} UTC was no longer kept",
@@ -75,6 +88,30 @@ fn exceptions(report: &ProtectionReport) -> Vec<String> {
         }
     }
     all
+}
+
+/// What was noticed and when, and how it has ended.
+pub fn threat(threat: &ReportedThreat) -> String {
+    let ReportedThreat { detail, outcome, reason, .. } = threat;
+    let name = threat_name(threat);
+    let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
+    let (noticed, began) = (time(threat.noticed_unix_ms), time(threat.began_unix_ms));
+
+    let end = match threat.ended_unix_ms.map(time) {
+        None => "still open".to_owned(),
+        Some(ended) if outcome == "expected" => format!("accepted as expected at {ended} UTC"),
+        Some(ended) if reason.is_empty() => format!("{outcome} at {ended} UTC"),
+        Some(ended) => format!("{outcome} at {ended} UTC: {reason}"),
+    };
+    format!("{name}{detail} at {noticed} UTC, from the recovery point of {began} UTC on; {end}")
+}
+
+fn threat_name(threat: &ReportedThreat) -> &str {
+    match threat.kind.as_str() {
+        "unusual-change" => "unusual change",
+        "marked" => "marked as suspect",
+        other => other,
+    }
 }
 
 /// Routine work, one line each. What it has cost is among the exceptions.
@@ -130,12 +167,14 @@ fn first_items(all: &[String]) -> Vec<String> {
 
 /// Whether a workload was protected, in a few words.
 pub fn outcome(vm: &VmProtection) -> String {
-    let causes = Vec::from_iter(BTreeSet::from_iter(vm.gaps.iter().map(cause)));
+    let causes = vm.gaps.iter().map(cause).chain(vm.threats.iter().map(threat_name));
+    let causes = Vec::from_iter(BTreeSet::from_iter(causes));
     match (vm.throughout, vm.protected_since_unix_ms) {
         (_, Some(since)) => format!("only since {} UTC", time(since)),
         (Some(true), _) => "throughout".to_owned(),
         (Some(false), _) if causes.is_empty() => "NO".to_owned(),
         (Some(false), _) => format!("NO: {}", causes.join(", ")),
+        (None, _) if !vm.threats.is_empty() => format!("NO: {}", causes.join(", ")),
         (None, _) if vm.awaits_first_run => "awaits its first run".to_owned(),
         (None, _) => "not scheduled".to_owned(),
     }
@@ -294,6 +333,7 @@ fn windows(vm: &VmProtection) -> impl Iterator<Item = [String; 4]> {
 fn restore(restore: &ReportedRestore) -> [String; 5] {
     let result = match (&restore.failure, restore.boot_check) {
         (Some(failure), _) => format!("FAILED: {failure}"),
+        (None, _) if restore.is_doubtful => "restored a doubtful point: proves nothing".to_owned(),
         (None, true) => "restored and booted".to_owned(),
         (None, false) => "restored".to_owned(),
     };

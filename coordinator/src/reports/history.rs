@@ -18,6 +18,7 @@ use outrider_state::points::test_restores::{TestRestoreResult, is_test_vm};
 
 use super::gaps::{outages, with_verdict};
 use super::recorder::{MAX_SILENCE_MS, until_now};
+use super::threats::add_threats;
 
 /// The period with its VMs, those that need attention first.
 pub(super) struct ProtectionHistory {
@@ -94,6 +95,7 @@ impl ProtectionHistory {
             vm.succeeded + vm.failed > 0 || !vm.gaps.is_empty() || !vm.events.is_empty()
         }));
         records.extend(omitted_with_gaps(state, &history, &records, &period));
+        add_threats(state, &mut records, &period, now_ms);
         records.sort_by_cached_key(|r| (urgency(r), r.name.to_lowercase(), r.vm.clone()));
         let is_older = |vm: &Vm| vm.first_seen_ms + MAX_SILENCE_MS < history.first_ms;
         let began_late = history.first_ms > period.start && state.vms.values().any(is_older);
@@ -145,11 +147,11 @@ pub fn is_reported(vm: &Vm, protection: &Protection) -> bool {
     protection.condition.needs_backups() && !is_test_vm(&vm.name)
 }
 
-/// Gaps come first, then VMs without a schedule, then those without a proven restore.
+/// Threats and gaps come first, then VMs without a schedule, then those without a proven restore.
 fn urgency(record: &api::VmProtection) -> u8 {
     match (record.throughout, record.proven_unix_ms) {
         (Some(false), _) if record.protected_since_unix_ms.is_none() => 0,
-        _ if !record.missed_objectives.is_empty() => 0,
+        _ if !record.missed_objectives.is_empty() || !record.threats.is_empty() => 0,
         (None, _) => 1,
         (Some(_), None) => 2,
         (Some(_), Some(_)) => 3,
@@ -198,6 +200,7 @@ fn count_copies_and_tests<'s>(
             (&job.work, &job.stage)
             && period.contains(at_ms)
             && (job.test_restore().is_some() || restore.reads_all() && job.attempts.len() == 1)
+            && !state.has_read_doubtful_point(job)
         {
             let proven =
                 &mut runs.entry(state.listed_instance(&job.vm)).or_default().totals.proven_unix_ms;

@@ -345,4 +345,10 @@ pub struct AuditEntry {
     pub refused: String,
     /// Hash of this entry and the one before.
     pub chain: String,
+    /// The `chain` of the entry before, if the log no longer has that one.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub previous_chain: String,
+    /// `change`, `operation`, `login`, `read` or `alarm`. An entry displaces only its own category.
+    #[serde(default)]
+    pub category: String,
 }

@@ -80,6 +80,9 @@ pub struct ProtectionReport {
     /// How many missed a recovery objective at some time.
     #[serde(default)]
     pub missed_objectives: usize,
+    /// How many had `threats`.
+    #[serde(default)]
+    pub threatened: usize,
     /// When no coordinator led. A workload that missed a run then has a gap for it.
     #[serde(default)]
     pub outages: Vec<ProtectionGap>,
@@ -96,7 +99,7 @@ pub struct ProtectionReport {
     /// The newest 1000 restores and test restores of VMs. HTML has all.
     #[serde(default)]
     pub restores: Vec<ReportedRestore>,
-    /// The newest 1000 entries of the audit log, without logins.
+    /// The newest 1000 entries of the audit log, without logins; reads only as far as there is room.
     /// Null for callers who may not read it.
     pub changes: Option<Vec<AuditEntry>>,
     /// Set if the audit log no longer has the entries before this time.
@@ -167,6 +170,9 @@ pub struct ReportedRestore {
     pub took_ms: u64,
     /// Null if it has passed.
     pub failure: Option<String>,
+    /// Its recovery point may be encrypted or infected, or is suspect, so it proves nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_doubtful: bool,
 }
 
 /// The causes of a gap that are not conditions.
@@ -184,6 +190,24 @@ pub struct ProtectionGap {
     pub cause: String,
     pub from_unix_ms: u64,
     pub to_unix_ms: u64,
+}
+
+/// An unusual change, a finding of a scan, or a point that an operator has marked as infected.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReportedThreat {
+    /// `unusual-change`, `finding` or `marked`.
+    pub kind: String,
+    /// The rule of a finding, or the reason of a mark.
+    pub detail: String,
+    /// When the first affected recovery point was taken.
+    pub began_unix_ms: u64,
+    pub noticed_unix_ms: u64,
+    /// `open`, `cleared`, `expected` or `dismissed`.
+    pub outcome: String,
+    /// Null while it is open.
+    pub ended_unix_ms: Option<u64>,
+    /// Why it was dismissed.
+    pub reason: String,
 }
 
 /// Backups that ended on one day.
@@ -222,7 +246,8 @@ pub struct VmProtection {
     pub awaits_first_run: bool,
     /// When its protection began, if that lies in the period and it has had no gap.
     pub protected_since_unix_ms: Option<u64>,
-    /// Its last restore or test restore in the period that read all of a point.
+    /// Its last restore or test restore in the period that read all of a point. A point that may be
+    /// encrypted or infected proves nothing.
     pub proven_unix_ms: Option<u64>,
     /// Why its last test restore failed.
     pub proof_failed: String,
@@ -235,6 +260,10 @@ pub struct VmProtection {
     /// The 20 longest, in their order.
     #[serde(default)]
     pub events: Vec<ProtectionGap>,
+    /// Those that were open at some time in the period, oldest first; at most 50. With any, it is
+    /// not protected `throughout`.
+    #[serde(default)]
+    pub threats: Vec<ReportedThreat>,
     /// Off-site copies that were made in the period, and attempts that failed.
     #[serde(default)]
     pub copies_succeeded: u32,

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args as ClapArgs, ValueEnum};
+use outrider_api::{ReadAction, ReadPurpose};
 use outrider_node::restore::ImageKind;
 use outrider_repository::LostRange;
 use outrider_terminal::{CommandError, CommandResult, output};
@@ -114,7 +115,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
             kind,
         },
     };
-    let (point, operator) = Box::pin(args.which.open(&args.offline, &args.connection)).await?;
+    let connection = args.connection.reading(ReadPurpose::new(ReadAction::Export, ""));
+    let (point, operator) = Box::pin(args.which.open(&args.offline, &connection)).await?;
     let point = point.waiting(args.storage_timeout.unwrap_or(STORAGE_TIMEOUT), announce_outage);
     let consent = ExportConsent { zero_lost: args.zero_lost, decrypt: args.decrypt };
     let export = export_and_report_loss(operator.as_ref(), point, what, consent, &args.to);

@@ -52,7 +52,8 @@ impl Points {
         mut self,
         action: Option<WorkloadAction>,
     ) -> Result<(Operator, PointArgs), CommandError> {
-        let operator = self.connection.open()?;
+        let purpose = api::ReadPurpose::new(api::ReadAction::Verify, "");
+        let operator = self.connection.reading(purpose).open()?;
         if self.all {
             let vms = backed_up_workloads(&operator, action).await?;
             if vms.is_empty() {

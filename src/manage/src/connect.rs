@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use outrider_api::ReadPurpose;
 use outrider_client::Operator;
 use outrider_process::config;
 use outrider_process::identity::Identity;
@@ -41,6 +42,8 @@ pub struct Connection {
         value_name = "TIME"
     )]
     connect_timeout: Duration,
+    #[arg(skip)]
+    read_purpose: Option<ReadPurpose>,
 }
 
 /// Reads the operator's file. Its relative paths begin in its folder, or where the command runs.
@@ -104,7 +107,14 @@ impl Connection {
             identity: None,
             operator_config: Some(file),
             connect_timeout,
+            read_purpose: None,
         }
+    }
+
+    /// For a command that reads recovery points. The audit log gets one entry for all of them.
+    #[must_use]
+    pub fn reading(&self, purpose: ReadPurpose) -> Self {
+        Self { read_purpose: Some(purpose.once()), ..self.clone() }
     }
 
     /// Loads the identity and creates the client. Nothing is sent yet.
@@ -125,7 +135,10 @@ impl Connection {
             ));
         };
         let identity = Identity::load(&identity)?;
-        let operator = Operator::new(members, Arc::new(identity), self.connect_timeout);
+        let mut operator = Operator::new(members, Arc::new(identity), self.connect_timeout);
+        if let Some(purpose) = &self.read_purpose {
+            operator = operator.reading(purpose.clone());
+        }
         Ok(operator.remembering().reporting_outages(announce_outage))
     }
 

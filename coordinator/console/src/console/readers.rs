@@ -13,7 +13,9 @@ use crate::guest_files::GuestFiles;
 
 /// Each list, search and download needs memory for the chunks that it reads.
 const MAX_READERS: usize = 8;
-/// How long a user's access to a point is reused. Each new access is recorded in the audit log.
+/// A comparison of whole volumes needs the memory of this many readers.
+const READERS_PER_COMPARISON: u32 = 3;
+/// How long a user's access to a point is reused.
 const ACCESS_REUSE_MS: u64 = 10 * 60 * 1000;
 
 /// The names of a user and of a recovery point.
@@ -32,7 +34,15 @@ impl FileReaders {
     }
 
     pub(crate) fn permit(&self) -> ApiResult<OwnedSemaphorePermit> {
-        Arc::clone(&self.permits).try_acquire_owned().map_err(|_| {
+        self.permit_for(1)
+    }
+
+    pub(crate) fn comparison_permit(&self) -> ApiResult<OwnedSemaphorePermit> {
+        self.permit_for(READERS_PER_COMPARISON)
+    }
+
+    fn permit_for(&self, readers: u32) -> ApiResult<OwnedSemaphorePermit> {
+        Arc::clone(&self.permits).try_acquire_many_owned(readers).map_err(|_| {
             let text =
                 format!("{MAX_READERS} others read files at this moment, which is the limit");
             ApiError::new(&BUSY, text).hint("Try again when a download has ended.").retry_after(5)

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{FromRequestParts, RawPathParams, Request, State};
-use axum::http::{Method, StatusCode};
+use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::Response;
 use axum::routing::{MethodFilter, on};
-use outrider_api::PREVIEW_HEADER;
+use outrider_api::{PREVIEW_HEADER, READ_PURPOSE_HEADER, ReadPurpose};
 use outrider_coordinator::access::actor::{Actor, acting, noticing_entries};
 use outrider_coordinator::api::operator::CallerCertificate;
 use outrider_proto::error_code::{NOT_LOGGED_IN, ROLE_TOO_LOW};
@@ -92,8 +92,13 @@ async fn dispatch(
     let is_cached = route.is_cached && is_refresh && !is_export && !stale;
     let scope = caller.as_ref().map(|caller| caller.scope.clone()).unwrap_or_default();
     let name = caller.as_ref().map(|caller| caller.name.clone()).unwrap_or_default();
+    let role = caller.as_ref().map(|caller| caller.role);
     let operator = match certificate {
-        Some(certificate) => console.operator.with_certificate(certificate),
+        Some(certificate) => {
+            let operator = console.operator.with_certificate(certificate);
+            read_purpose(&parts.headers)
+                .map_or(operator.clone(), |purpose| operator.reading(purpose))
+        }
         None => console.operator.on_behalf_of(name.clone()),
     };
     let call = Call {
@@ -109,7 +114,7 @@ async fn dispatch(
         uri: parts.uri.clone(),
         body,
     };
-    let actor = Actor { name, from, scope: scope.clone() };
+    let actor = Actor { name, from, scope: scope.clone(), role };
     let needs_current_state =
         route.role.is_some() && !route.is_for_any_member && (!stale || route.needs_leader);
     let answer = Box::pin(async {
@@ -125,6 +130,11 @@ async fn dispatch(
     } else {
         answer.await
     }
+}
+
+/// A read whose purpose is unreadable gets an audit entry of its own.
+fn read_purpose(headers: &HeaderMap) -> Option<ReadPurpose> {
+    serde_urlencoded::from_bytes(headers.get(READ_PURPOSE_HEADER)?.as_bytes()).ok()
 }
 
 /// Each change of the state has its own audit entry. A call that succeeds without one gets it here,

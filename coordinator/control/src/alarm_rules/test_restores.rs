@@ -58,6 +58,16 @@ fn alarm(state: &State, wanted: &TestCandidate<'_>, now_ms: u64) -> Option<Alarm
     if age <= wanted.rule.every_ms.saturating_mul(2) {
         return None;
     }
+    if wanted.last.and_then(|last| last.passed_ms) != wanted.passed_ms {
+        let what = format!(
+            "VM {name:?} has had no proven restore for {}: its tested recovery points may be \
+             encrypted or infected, or are suspect",
+            span(age)
+        );
+        let next = "restore the VM from a clean point, or end the doubt if it is a false alarm; \
+                    `outrider point list` marks these points";
+        return Some(Alarm::new(AlarmCode::ProofLate, object, what, next));
+    }
     let what = format!(
         "VM {name:?} has not passed a test restore for {}, and its group requires one every {}",
         span(age),

@@ -84,18 +84,12 @@ impl<'s> NewestCopies<'s> {
             locked
                 .map(|(target, own)| *log.and_then(|log| log.get(target)).unwrap_or(own).max(own)),
         );
-        let tested = state.test_restores.get(vm).and_then(|test| test.passed_ms);
-        let restored = state.verifications.restores.get(vm).map(|restore| restore.at_ms);
         RecoveryStatus {
             copy_ms: copy.map(|(taken_ms, ..)| taken_ms),
             copy_target: copy.map_or("", |(.., target)| target).to_owned(),
             immutable_until_ms: locked.iter().map(|(_, until_ms)| *until_ms).max(),
             locked,
-            restored_ms: tested
-                .into_iter()
-                .chain(restored)
-                .filter(|at_ms| *at_ms <= now_ms + MAX_CLOCK_SKEW_MS)
-                .max(),
+            restored_ms: state.proven_restore_ms(vm, now_ms + MAX_CLOCK_SKEW_MS),
             missed: Vec::new(),
             windows: Vec::new(),
         }

@@ -44,14 +44,15 @@ pub struct TestCandidate<'s> {
     pub group: GroupId,
     pub rule: &'s TestRestorePolicy,
     pub last: Option<&'s TestRestoreRecord>,
+    /// See [`State::proven_test_ms`].
+    pub passed_ms: Option<u64>,
 }
 
 impl TestCandidate<'_> {
     /// When the VM last passed a test restore. Before the first test restore, the time since which one is
     /// wanted.
     pub fn proven_ms(&self) -> u64 {
-        let proven = self.last.and_then(|last| last.passed_ms);
-        proven.unwrap_or_else(|| self.rule.since_ms.max(self.vm.first_seen_ms))
+        self.passed_ms.unwrap_or_else(|| self.rule.since_ms.max(self.vm.first_seen_ms))
     }
 
     /// Whether it is a database whose group has it tested on a guest that may not read it. It is then
@@ -107,6 +108,7 @@ pub fn candidates<'s>(
             group,
             rule,
             last: state.test_restores.get(key),
+            passed_ms: state.proven_test_ms(key),
         })
     })
 }

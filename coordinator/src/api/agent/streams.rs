@@ -15,7 +15,8 @@ use outrider_state::{Change, Refusal, State};
 use tonic::{Request, Response, Status};
 
 use super::AgentService;
-use crate::access::actor::{Actor, acting, noted};
+use crate::access::actor::{Actor, acting};
+use crate::access::reads;
 use crate::api::operator::points::{database, read_access};
 use crate::leader::primaries::{PrimaryConflict, PrimaryReport, is_undisputed, other_senders};
 use crate::leader::{Leader, backup};
@@ -421,12 +422,10 @@ impl Streams for AgentService {
             ));
         }
         let access = read_access::grant(&self.leader, &request, answer, &host).await?;
-        // A recovery reads one base backup, and thousands of WAL files.
-        if let Some(point) = point.filter(|it| !it.vm.is_log())
-            && let Some(entry) =
-                acting(actor, async { noted("read recovery point", &point.vm_name) }).await
-        {
-            self.propose(entry).await?;
+        if let Some(point) = &point {
+            let recording = reads::record(&self.leader, point, None);
+            let recorded = acting(actor, recording).await;
+            recorded.map_err(|error| crate::api::proposal(&self.leader, error))?;
         }
         Ok(Response::new(rpc::ReadAccessReply { wrapped_keys: Vec::new(), ..access }))
     }

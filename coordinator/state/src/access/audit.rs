@@ -2,15 +2,20 @@
 //! including refused ones.
 //!
 //! The entry is part of the same command as the change, so neither exists without the other.
+//!
+//! All entries share one sequence of numbers and one chain of hashes, but each [`AuditCategory`] has
+//! its own bound. So no reader can make the log forget what an administrator has done.
+
+use std::collections::BTreeMap;
 
 use imbl::OrdMap;
 use outrider_proto::ids::JobId;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::JobEnd;
-use crate::{Change, State};
+use crate::{Change, Command, Outcome, State};
 
-/// Number of entries that are kept. Older ones are in the coordinators' logs.
+/// Number of entries of each category that are kept. Older ones are in the coordinators' logs.
 const MAX_ENTRIES: usize = 10_000;
 /// More entries than are made between two state backups. A recovery skips so many numbers.
 const MAX_LOST_ENTRIES: u64 = 100_000;
@@ -24,11 +29,48 @@ pub const LEADER: &str = "the leader";
 pub struct AuditLog {
     /// Number of the next entry.
     pub(crate) next: u64,
+    /// Those of [`AuditCategory::Change`].
     pub(crate) entries: OrdMap<u64, AuditEntry>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) others: BTreeMap<AuditCategory, OrdMap<u64, AuditEntry>>,
+}
+
+/// An entry displaces only older ones of its category.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum AuditCategory {
+    /// What an administrator or the leader has done, and all entries from before 0.7.
+    #[default]
+    Change,
+    /// What a user has done who may run jobs, but is not an administrator.
+    Operation,
+    /// Logins, and what the roles that run no jobs can do to their own accounts.
+    Login,
+    /// Reads of recovery points.
+    Read,
+    /// Unusual changes and findings, which guests cause.
+    Alarm,
+}
+
+impl AuditCategory {
+    /// The stable name in the API.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Change => "change",
+            Self::Operation => "operation",
+            Self::Login => "login",
+            Self::Read => "read",
+            Self::Alarm => "alarm",
+        }
+    }
+
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+    pub(crate) fn is_change(&self) -> bool {
+        *self == Self::Change
+    }
 }
 
 /// One action.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct AuditEntry {
     pub at_ms: u64,
     /// `ann` for a user, `operator/op` for a certificate, `token/grafana` for a token.
@@ -48,12 +90,17 @@ pub struct AuditEntry {
     /// chain. Empty in the stored entries of early builds of 0.1.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub chain: String,
+    /// The `chain` of the entry before, if that was displaced from among those of other categories.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub previous_chain: String,
+    #[serde(default, skip_serializing_if = "AuditCategory::is_change")]
+    pub category: AuditCategory,
 }
 
 impl AuditEntry {
     /// The link that belongs to this entry after `before`.
     pub fn link(&self, number: u64, before: &str) -> String {
-        let Self { at_ms, by, from, action, object, values, refused, chain: _ } = self;
+        let Self { at_ms, by, from, action, object, values, refused, .. } = self;
         let numbers = [number.to_string(), at_ms.to_string()];
         let texts = [before, &numbers[0], &numbers[1], by, from, action, object, refused];
         let mut hash = blake3::Hasher::new();
@@ -76,34 +123,116 @@ pub struct AuditedChange {
     pub values: String,
     /// `None` if the action does not change the state.
     pub change: Option<Box<Change>>,
+    #[serde(default, skip_serializing_if = "AuditCategory::is_change")]
+    pub category: AuditCategory,
 }
 
 impl AuditLog {
     /// Entries before the given number, newest first.
     pub fn before(&self, number: u64) -> impl Iterator<Item = (u64, &AuditEntry)> {
-        self.entries.range(..number).rev().map(|(number, entry)| (*number, entry))
+        std::iter::successors(self.last_before(number), |(later, _)| self.last_before(*later))
+    }
+
+    /// The entries from the given number on, oldest first.
+    pub fn since(&self, first_number: u64) -> Vec<(u64, AuditEntry)> {
+        let newest_first = self.before(u64::MAX).take_while(|(number, _)| *number >= first_number);
+        let mut entries = Vec::from_iter(newest_first.map(|(number, new)| (number, new.clone())));
+
+        entries.reverse();
+        entries
+    }
+
+    /// The number that the next entry gets.
+    pub fn next_number(&self) -> u64 {
+        self.next
+    }
+
+    /// The time before which entries may be missing, other than logins. `None` if none are.
+    pub fn complete_since_ms(&self) -> Option<u64> {
+        let oldest_of_each = || self.categories().filter_map(OrdMap::get_min);
+        let first = oldest_of_each().min_by_key(|(number, _)| *number);
+        let is_cut =
+            |(number, oldest): &&(u64, AuditEntry)| *number > 0 && oldest.previous_chain.is_empty();
+
+        let full = self.categories().filter(|entries| entries.len() >= MAX_ENTRIES);
+        let oldest_of_full = full.filter_map(OrdMap::get_min).filter(|(number, _)| *number > 0);
+        let limits = oldest_of_full.chain(first.filter(is_cut)).map(|(_, oldest)| oldest);
+
+        let without_logins = limits.filter(|oldest| oldest.category != AuditCategory::Login);
+        without_logins.map(|oldest| oldest.at_ms).max()
     }
 
     /// Adds an entry, and links it to the last one.
     pub(crate) fn add(&mut self, mut entry: AuditEntry) {
-        let last = self.entries.get_max().map(|(_, last)| last.chain.as_str());
-        entry.chain = entry.link(self.next, last.unwrap_or_default());
-        self.entries.insert(self.next, entry);
+        let number = self.next;
+        let last_chain = self.last_before(u64::MAX).map(|(_, last)| last.chain.as_str());
+        entry.chain = entry.link(number, last_chain.unwrap_or_default());
         self.next += 1;
-        while self.entries.len() > MAX_ENTRIES {
-            let Some(first) = self.entries.get_min().map(|(number, _)| *number) else { return };
-            self.entries.remove(&first);
+
+        let category = entry.category;
+        self.category_mut(category).insert(number, entry);
+        while self.category_mut(category).len() > MAX_ENTRIES {
+            self.displace_oldest(category);
         }
+    }
+
+    /// Older entries of other categories may stay. The entry after the gap keeps the hash that it is
+    /// linked to, so that it can still be checked.
+    fn displace_oldest(&mut self, category: AuditCategory) {
+        let entries = self.category_mut(category);
+        let Some((number, displaced)) = entries.get_min().cloned() else { return };
+        entries.remove(&number);
+        if self.others.is_empty() {
+            return;
+        }
+
+        for entries in self.others.values_mut().chain([&mut self.entries]) {
+            if let Some(successor) = entries.get_mut(&(number + 1)) {
+                successor.previous_chain.clone_from(&displaced.chain);
+            }
+        }
+    }
+
+    fn last_before(&self, number: u64) -> Option<(u64, &AuditEntry)> {
+        let highest = number.checked_sub(1)?;
+        let candidates = self.categories().filter_map(|entries| entries.get_prev(&highest));
+
+        candidates.map(|(number, entry)| (*number, entry)).max_by_key(|(number, _)| *number)
+    }
+
+    fn categories(&self) -> impl Iterator<Item = &OrdMap<u64, AuditEntry>> {
+        self.others.values().chain([&self.entries])
+    }
+
+    fn category_mut(&mut self, category: AuditCategory) -> &mut OrdMap<u64, AuditEntry> {
+        if category.is_change() {
+            return &mut self.entries;
+        }
+        self.others.entry(category).or_default()
     }
 }
 
 impl State {
+    /// Applies the change and adds its entry to the audit log.
+    pub(crate) fn act(&mut self, act: AuditedChange, at_ms: u64) -> Outcome {
+        let AuditedChange { by, from, action, object, values, change, category } = act;
+        let outcome =
+            change.map_or(Outcome::Done, |change| self.apply(Command { at_ms, change: *change }));
+
+        let mut entry =
+            AuditEntry { at_ms, by, from, action, object, category, ..AuditEntry::default() };
+        match &outcome {
+            Outcome::Refused(refusal) => entry.refused = refusal.to_string(),
+            _ => entry.values = values,
+        }
+        self.audit.add(entry);
+        outcome
+    }
+
     /// Records what has happened without a request to the coordinators.
     pub(crate) fn audit_event(&mut self, by: &str, action: &str, object: String, at_ms: u64) {
         let (by, action) = (by.to_owned(), action.to_owned());
-        let [from, values, refused, chain] = Default::default();
-        let entry = AuditEntry { at_ms, by, from, action, object, values, refused, chain };
-        self.audit.add(entry);
+        self.audit.add(AuditEntry { at_ms, by, action, object, ..AuditEntry::default() });
     }
 
     /// Records how an operation has ended. The entry of its request only says that it began.
@@ -142,7 +271,6 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Outcome;
     use crate::testing::{World, key};
 
     fn act(object: &str, change: Option<Change>) -> Change {
@@ -153,6 +281,7 @@ mod tests {
             object: object.into(),
             values: "limit: 1 -> 2".into(),
             change: change.map(Box::new),
+            category: AuditCategory::Change,
         }))
     }
 
@@ -177,12 +306,10 @@ mod tests {
         let entry = |object: &str| AuditEntry {
             at_ms: 1,
             by: "ann".into(),
-            from: String::new(),
             action: "restore".into(),
             object: object.into(),
             values: "limit: 1 -> 2".into(),
-            refused: String::new(),
-            chain: String::new(),
+            ..AuditEntry::default()
         };
         for object in ["first", "a", "b", "c"] {
             audit.add(entry(object));
@@ -216,6 +343,36 @@ mod tests {
         let [lost, next] =
             [&world.state, &backup].map(|it| it.audit.before(u64::MAX).next().expect("an entry"));
         assert!(next.0 > lost.0 && next.1.action == "recover coordinators", "{next:?}");
+    }
+
+    #[test]
+    fn an_entry_displaces_only_its_own_category_and_each_link_can_still_be_checked() {
+        use AuditCategory::{Login, Operation, Read};
+
+        let mut audit = AuditLog::default();
+        let mut added = Vec::new();
+        let few = [Read, AuditCategory::Change, Read, Login, Operation, Read, Read];
+        for category in few.into_iter().chain([Read; MAX_ENTRIES]) {
+            audit.add(AuditEntry { at_ms: audit.next, category, ..AuditEntry::default() });
+            added.push(audit.before(u64::MAX).next().expect("the entry").1.chain.clone());
+        }
+
+        let kept = Vec::from_iter(audit.before(u64::MAX));
+        let expected = [1, 3, 4].into_iter().chain(7..audit.next).rev();
+        assert!(kept.iter().map(|(number, _)| *number).eq(expected));
+        assert_eq!(Vec::from_iter(audit.before(7).map(|(number, _)| number)), [4, 3, 1]);
+        assert_eq!(audit.complete_since_ms(), Some(7));
+
+        let mut last_chain = "";
+        for (number, entry) in kept.into_iter().rev() {
+            let follows_gap = [1, 3, 7].contains(&number);
+            let before = if follows_gap { &entry.previous_chain } else { last_chain };
+            assert_eq!(entry.link(number, before), added[usize::try_from(number).unwrap()]);
+            last_chain = &entry.chain;
+        }
+
+        let stored = serde_json::to_string(&audit).expect("JSON");
+        assert_eq!(serde_json::from_str::<AuditLog>(&stored).expect("a log"), audit);
     }
 
     #[test]

@@ -66,7 +66,8 @@ pub enum ImportChange {
 
 impl ImportChange {
     pub(crate) fn carries_alarm(&self) -> bool {
-        matches!(self, Self::Commit { verdict, .. } if verdict.may_be_encrypted)
+        matches!(self, Self::Commit { verdict, .. } | Self::Suspect { verdict, .. }
+            if verdict.may_be_encrypted || verdict.scan.is_some())
     }
 }
 
@@ -189,6 +190,9 @@ impl State {
         }
         checks.insert(level, test.clone());
         let (last, has_passed) = (self.test_restores.remove(&vm), test.failure.is_empty());
+        if has_passed {
+            self.record_proof(&vm, id, test.at_ms);
+        }
         let passed_ms =
             last.as_ref().and_then(|it| it.passed_ms).max(has_passed.then_some(test.at_ms));
         let record =

@@ -215,6 +215,9 @@ impl State {
             result,
             passed_ms: proven_ms,
         };
+        if proof.result == TestRestoreResult::Passed {
+            self.record_proof(&vm, proof.point, now);
+        }
         self.test_restores.insert(vm, proof);
     }
 }

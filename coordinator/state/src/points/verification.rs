@@ -7,6 +7,7 @@ use outrider_proto::ids::{JobId, PointId, VmKey};
 use outrider_proto::rpc;
 use serde::{Deserialize, Serialize};
 
+use super::proofs::RestoreProof;
 use crate::jobs::{AttemptReport, Restore, RestoreKind, Work};
 use crate::{Outcome, Refusal, State};
 
@@ -65,11 +66,14 @@ pub struct Verifications {
     /// The last restore of each VM that fetched everything in one attempt. It outlives its point.
     #[serde(with = "crate::pairs")]
     pub restores: OrdMap<VmKey, VerificationResult>,
+    /// The latest restores and test restores of each VM that have passed.
+    #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
+    pub proofs: OrdMap<VmKey, Vec<RestoreProof>>,
 }
 
 impl Verifications {
     pub(crate) fn is_empty(&self) -> bool {
-        self.points.is_empty() && self.restores.is_empty()
+        self.points.is_empty() && self.restores.is_empty() && self.proofs.is_empty()
     }
 }
 
@@ -118,7 +122,10 @@ impl State {
         if booted {
             self.note_job_check(id, point, VerificationLevel::Boot, String::new(), now);
         }
-        self.verifications.restores.extend(timed.zip(check));
+        if let Some((vm, check)) = timed.zip(check) {
+            self.record_proof(&vm, point, now);
+            self.verifications.restores.insert(vm, check);
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use outrider_api::{ReadAction, ReadPurpose};
 use outrider_node::restore::{DeviceRefusal, TargetDevice};
 use outrider_proto::shell::quote;
 use outrider_repository::{LostRange, OpenPoint};
@@ -57,7 +58,8 @@ struct WriteOutput<'a> {
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
-    let (point, _) = Box::pin(args.which.open(&args.offline, &args.connection)).await?;
+    let connection = args.connection.reading(ReadPurpose::new(ReadAction::Export, ""));
+    let (point, _) = Box::pin(args.which.open(&args.offline, &connection)).await?;
     let point = point.waiting(STORAGE_TIMEOUT, announce_outage);
     let written = Box::pin(write(&args, &point, json)).await;
     point.close().await;

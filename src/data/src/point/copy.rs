@@ -59,7 +59,9 @@ struct CopyOutput<'a> {
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
-    let operator = args.connection.open()?;
+    let purpose =
+        api::ReadPurpose::new(api::ReadAction::Copy, &format!("to {}", args.to.display()));
+    let operator = args.connection.reading(purpose).open()?;
     let (wanted, missing) = args.which.resolve(&operator).await?;
     let mut wanted = with_logs(&operator, wanted).await?;
     for vm in &missing {

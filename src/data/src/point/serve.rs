@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Args as ClapArgs;
 use futures::FutureExt;
+use outrider_api::{ReadAction, ReadPurpose};
 use outrider_backends::Gateway;
 use outrider_client::Operator;
 use outrider_disk::ReadDisk;
@@ -61,7 +62,8 @@ struct IscsiLogin {
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
-    let (reading, operator) = Box::pin(args.which.open(&args.offline, &args.connection)).await?;
+    let connection = args.connection.reading(ReadPurpose::new(ReadAction::Serve, ""));
+    let (reading, operator) = Box::pin(args.which.open(&args.offline, &connection)).await?;
     let reading = reading.waiting(STORAGE_TIMEOUT, announce_outage);
     let point = &reading.id.to_string();
     let manifest = reading.manifest().await?;

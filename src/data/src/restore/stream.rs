@@ -168,11 +168,18 @@ impl PointReader for StreamSource {
     }
 }
 
-/// These points, each followed by those with its log if it is a base backup.
+/// These points, each followed by those with its log if it is a base backup. They are announced
+/// for the audit log.
 pub(crate) async fn with_logs(
     operator: &Operator,
     points: Vec<String>,
 ) -> Result<Vec<String>, CommandError> {
+    let mut known_points = Vec::new();
+    for point_id in &points {
+        known_points.extend(operator.point(point_id).await.ok());
+    }
+    operator.expect_points(&known_points);
+
     let mut all = Vec::new();
     for point_id in points {
         let log_query = serde_json::to_string(&LogQuery::LogOfPoint)?;

@@ -57,12 +57,24 @@ fn to_spreadsheet(newest_first: Vec<api::AuditEntry>, now_ms: u64) -> Spreadshee
         "Unix milliseconds",
         "Chain",
         "Values",
+        "Previous chain",
+        "Category",
     ];
-    let row =
-        |api::AuditEntry { number, unix_ms, by, from, action, object, values, refused, chain }| {
-            let time = spreadsheet::time(Some(unix_ms));
-            let [number, unix_ms] = [number, unix_ms].map(|number| number.to_string());
-            [number, time, by, from, action, object, refused, unix_ms, chain, values]
-        };
+    let row = |entry: api::AuditEntry| {
+        [
+            entry.number.to_string(),
+            spreadsheet::time(Some(entry.unix_ms)),
+            entry.by,
+            entry.from,
+            entry.action,
+            entry.object,
+            entry.refused,
+            entry.unix_ms.to_string(),
+            entry.chain,
+            entry.values,
+            entry.previous_chain,
+            entry.category,
+        ]
+    };
     Spreadsheet::new("audit", now_ms, headers, newest_first.into_iter().rev().map(row))
 }

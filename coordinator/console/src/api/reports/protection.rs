@@ -1,14 +1,16 @@
 //! The protection report on a period or a past month, as JSON, CSV or a document.
 
+use std::cmp::Reverse;
 use std::ops::Range;
 use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use outrider_api::{ProtectionReport, ReportFormat, ReportQuery, VmProtection};
+use outrider_api::{AuditEntry, ProtectionReport, ReportFormat, ReportQuery, VmProtection};
 use outrider_coordinator::reports::{self, days, document, monthly};
 use outrider_settings::role::UserRole;
 use outrider_state::State;
+use outrider_state::access::audit::AuditCategory;
 
 use super::DAY_MS;
 use crate::api::runs::time_zone;
@@ -115,7 +117,7 @@ impl Output for FormattedReport {
 
                 report.vms.truncate(MAX_PAGE_SIZE);
                 report.restores.truncate(MAX_PAGE_SIZE);
-                report.changes.iter_mut().for_each(|changes| changes.truncate(MAX_PAGE_SIZE));
+                report.changes.iter_mut().for_each(cut_changes);
                 report.respond()
             }
         }
@@ -124,6 +126,13 @@ impl Output for FormattedReport {
     fn describe(schemas: &mut SchemaSet) -> MediaTypes {
         [JsonOrCsv::<ProtectionReport>::describe(schemas), vec![("text/html", None)]].concat()
     }
+}
+
+/// Leaves out the oldest reads first.
+fn cut_changes(newest_first: &mut Vec<AuditEntry>) {
+    newest_first.sort_by_key(|entry| entry.category == AuditCategory::Read.as_str());
+    newest_first.truncate(MAX_PAGE_SIZE);
+    newest_first.sort_by_key(|entry| Reverse(entry.number));
 }
 
 fn to_spreadsheet(vms: Vec<VmProtection>, now_ms: u64) -> Spreadsheet {
@@ -148,6 +157,7 @@ fn to_spreadsheet(vms: Vec<VmProtection>, now_ms: u64) -> Spreadsheet {
         "Last proven restore (UTC)",
         "Missed objectives",
         "Not protected (UTC)",
+        "Unusual changes and findings",
     ];
     let time = |unix_ms: u64| spreadsheet::time((unix_ms > 0).then_some(unix_ms));
     let row = |vm: VmProtection| {
@@ -182,6 +192,7 @@ fn to_spreadsheet(vms: Vec<VmProtection>, now_ms: u64) -> Spreadsheet {
             time(vm.recovery.restored_unix_ms),
             vm.recovery.missed.join(" "),
             gaps.collect::<Vec<_>>().join("; "),
+            Vec::from_iter(vm.threats.iter().map(document::threat)).join(" | "),
         ]
     };
     Spreadsheet::new("report", now_ms, headers, vms.into_iter().map(row))

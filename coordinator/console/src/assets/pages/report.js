@@ -20,8 +20,9 @@ const PERIODS = [7, 30, 90];
 /** Of each list in an answer. */
 const MAX_ROWS = 1000;
 
-function verdict(/** @type {Api.ProtectionReport} */ { scheduled, throughout, since_first_backup: newer = 0, missed_objectives: missed, total, vms }) {
+function verdict(/** @type {Api.ProtectionReport} */ { scheduled, throughout, since_first_backup: newer = 0, missed_objectives: missed, threatened = 0, total, vms }) {
   if (total === 0) return ["plain", t("noVms")];
+  if (threatened > 0) return ["bad", t("report.threatened", { bad: threatened, n: total })];
   if (scheduled === 0 && vms.some((vm) => vm.awaits_first_run)) return ["plain", t("report.noRunYet")];
   if (scheduled === 0) return ["warn", t("noneScheduled")];
   const bad = scheduled - throughout - newer;
@@ -40,6 +41,7 @@ function chart(/** @type {Api.ProtectionReport} */ { days, zone: dayZone }) {
 }
 
 function kept(/** @type {Api.VmProtection} */ vm) {
+  if (vm.threats?.length) return badge("bad", [...new Set(vm.threats.map(threatKind))].join(", "));
   if (vm.awaits_first_run) return badge("plain", t("report.awaitsRun"));
   if (vm.throughout === null) return badge("plain", t("notScheduled"));
   if (vm.throughout) return badge("good", t("throughout"));
@@ -55,8 +57,20 @@ function cause(/** @type {Api.ProtectionGap} */ gap) {
   return gap.cause === "retired" ? t("report.retired") : word("condition", gap.cause || "late");
 }
 
-/** What concerns the whole fabric comes first, and only once. */
-function exceptionSection(/** @type {Api.ProtectionReport} */ { vms, restores, from_unix_ms, to_unix_ms, recorded_from_unix_ms: recorded }) {
+const threatKind = (/** @type {Api.ReportedThreat} */ threat) => word("report.threat", threat.kind);
+
+/** Its time is from the first affected recovery point until it ended, or else until the report was made. */
+function threatRow(/** @type {Api.VmProtection} */ vm, /** @type {Api.ReportedThreat} */ threat, createdMs) {
+  const isFalseAlarm = ["expected", "dismissed"].includes(threat.outcome);
+  const name = [threatKind(threat), threat.detail].filter(Boolean).join(": ");
+  const outcome = [word("report.outcome", threat.outcome), threat.reason].filter(Boolean).join(": ");
+  const details = h("span", { class: "next" }, t("report.noticed", { time: moment(threat.noticed_unix_ms), outcome }));
+
+  return { who: workload(vm), what: [badge(isFalseAlarm ? "warn" : "bad", name), details], from: threat.began_unix_ms, to: threat.ended_unix_ms ?? createdMs };
+}
+
+/** Attacks come first. What concerns the whole fabric is listed only once. */
+function exceptionSection(/** @type {Api.ProtectionReport} */ { vms, restores, created_unix_ms, from_unix_ms, to_unix_ms, recorded_from_unix_ms: recorded }) {
   const ofVm = (/** @type {Api.VmProtection} */ vm) => [
     ...vm.gaps.filter((gap) => gap.cause !== "not-recorded").map((gap) => row(workload(vm), "bad", cause(gap), gap)),
     ...(vm.missed_objectives ?? []).map((gap) => row(workload(vm), "warn", `${word("coverage", gap.cause)}: ${t("recovery.missed")}`, gap)),
@@ -64,6 +78,7 @@ function exceptionSection(/** @type {Api.ProtectionReport} */ { vms, restores, f
     vm.throughout === null && !vm.awaits_first_run && row(workload(vm), "warn", t("notScheduled"), {}),
   ];
   const rows = [
+    ...vms.flatMap((vm) => (vm.threats ?? []).map((threat) => threatRow(vm, threat, created_unix_ms))),
     recorded && row(t("anyState"), "warn", t("report.unrecorded"), { from_unix_ms, to_unix_ms: Math.min(recorded, to_unix_ms) }),
     ...vms.flatMap(ofVm),
     ...restores.filter((one) => one.failure !== null).map((one) => row(one.vm_name, "bad", `${restoreKind(one)}: ${t("state.failed")}`, { from_unix_ms: one.ended_unix_ms - one.took_ms, to_unix_ms: one.ended_unix_ms })),
@@ -89,6 +104,12 @@ function timeSection(label, rows) {
 function restoreKind(/** @type {Api.ReportedRestore} */ one) {
   if (one.is_failback) return t("report.failback");
   return (one.is_standby ? [t("report.failover"), t("report.testFailover")] : [t("restore"), t("testRestore")])[Number(one.is_test)];
+}
+
+function restoreResult(/** @type {Api.ReportedRestore} */ one) {
+  if (one.failure !== null) return badge("bad", one.failure);
+  if (one.is_doubtful) return badge("warn", t("report.doubtful"));
+  return badge("good", one.boot_check ? t("report.booted") : t("report.restored"));
 }
 
 function proven(/** @type {Api.VmProtection} */ vm) {
@@ -157,7 +178,7 @@ function restoreSection(/** @type {Api.ProtectionReport} */ { restores }) {
     { title: t("when"), cell: (one) => moment(one.ended_unix_ms) },
     { title: t("kind"), cell: restoreKind },
     { title: t("took"), number: true, cell: (one) => duration(one.took_ms) },
-    { title: t("state"), text: true, cell: (one) => (one.failure === null ? badge("good", one.boot_check ? t("report.booted") : t("report.restored")) : badge("bad", one.failure)) },
+    { title: t("state"), text: true, cell: restoreResult },
   ];
   return section(t("report.restores"), columns, restores);
 }

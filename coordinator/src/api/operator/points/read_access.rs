@@ -13,6 +13,7 @@ use outrider_state::{Change, Outcome, Refusal, State};
 use tonic::Status;
 
 use super::{database, view};
+use crate::access::reads;
 use crate::api::operator::refusals::{self, named};
 use crate::api::operator::{OperatorService, names, no_keys};
 use crate::api::{proposal, refused};
@@ -29,18 +30,30 @@ impl OperatorService {
         let now_ms = self.now();
         let answer =
             self.read_copy(|state| find(state, &request, database::doubt(state), now_ms))?;
-        let point = self.read(|state| point_of(state, &answer).cloned());
-        let is_first = self.read(|state| {
-            let read = state.retention.readers.iter().filter(|(_, until)| **until > self.now());
-            let mut read = read.filter_map(|(id, _)| state.points.get(id));
-            read.all(|it| point.as_ref().is_none_or(|point| point.vm != it.vm))
-        });
-        let access = grant(&self.leader, &request, answer, &self.caller.name).await?;
-        // One recovery reads thousands of WAL files, which would displace the rest of the audit log.
-        if let Some(point) = point.filter(|point| is_first || !point.vm.is_log()) {
-            self.note("read recovery point", &point.vm_name).await?;
+        if let FetchAnswer::Point(id) = answer {
+            self.record_read(id).await?;
         }
+
+        let access = grant(&self.leader, &request, answer, &self.caller.name).await?;
         Ok(api::ReadAccess { access: api::Encoded(access) })
+    }
+
+    /// Makes sure that an audit entry covers the caller's read of a point.
+    pub async fn record_read(&self, id: PointId) -> Result<(), Status> {
+        let point = self.read(|state| state.points.get(&id).cloned());
+        let point = point.ok_or_else(|| refused(&Refusal::UnknownPoint(id)))?;
+
+        let recorded = reads::record(&self.leader, &point, self.read_purpose.as_deref()).await;
+        recorded.map_err(|error| proposal(&self.leader, error))
+    }
+
+    /// The operations for a verification, unless the caller has named its command.
+    pub(in crate::api::operator) fn verifying(&self, command: String, level: &str) -> Self {
+        if self.read_purpose.is_some() {
+            return self.clone();
+        }
+        let purpose = api::ReadPurpose::new(api::ReadAction::Verify, level);
+        self.reading(api::ReadPurpose { command, ..purpose })
     }
 }
 

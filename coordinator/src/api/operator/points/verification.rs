@@ -2,6 +2,7 @@
 
 use outrider_api as api;
 use outrider_proto::error_code::STORAGE_UNREACHABLE;
+use outrider_proto::ids::JobId;
 use outrider_proto::ids::PointId;
 use outrider_proto::rpc;
 use outrider_proto::status::{detailed, status};
@@ -34,6 +35,7 @@ impl OperatorService {
             failure: result.failure.chars().take(MAX_FAILURE_CHARS).collect(),
         };
 
+        self.verifying(JobId::random().to_string(), level.name()).record_read(point).await?;
         self.propose(Change::Verified { point, level, check }).await?;
         Ok(api::Empty {})
     }
@@ -47,14 +49,18 @@ impl OperatorService {
     ) -> Result<api::PointVerificationProgress, Status> {
         let now_ms = self.now();
         let started_unix_ms = Some(request.started_unix_ms).filter(|ms| *ms > 0).unwrap_or(now_ms);
-        let point_id = self.visible_point(point)?.to_string();
+        let point = self.visible_point(point)?;
+        let point_id = point.to_string();
 
         // With the point in its id, no other verification can pass for this one.
         let id = format!("{point_id}-{started_unix_ms}");
+        let operator = self.verifying(id.clone(), VerificationLevel::Content.name());
+        operator.record_read(point).await?;
+
         let request =
             api::VerifyStorageRequest { id, point_id: point_id.clone(), ..Default::default() };
         let api::StorageVerification { nodes, damaged_points, .. } =
-            self.verify_storage(request).await?.verification;
+            operator.verify_storage(request).await?.verification;
 
         let absent =
             nodes.iter().find(|node| ["offline", "too old", "cut off"].contains(&&*node.state));
@@ -81,7 +87,7 @@ impl OperatorService {
                 failure: failure.clone(),
                 took_ms: now_ms.saturating_sub(started_unix_ms),
             };
-            self.record_verification(&point_id, result).await?;
+            operator.record_verification(&point_id, result).await?;
         }
 
         Ok(api::PointVerificationProgress {

@@ -65,7 +65,9 @@ impl OperatorService {
             )));
         }
 
-        if !self.leader.ask(|controllers, _| controllers.is_verifying(&id)) {
+        if let Some(point) = point.as_ref().filter(|_| self.read_purpose.is_some()) {
+            self.record_read(point.id).await?;
+        } else if !self.leader.ask(|controllers, _| controllers.is_verifying(&id)) {
             let object = point.as_ref().map_or_else(|| node.clone(), |point| point.id.to_string());
             self.note("verify storage", &object).await?;
         }

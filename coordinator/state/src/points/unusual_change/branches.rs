@@ -10,6 +10,7 @@ use super::UnusualChange;
 use crate::offsite::PointVerdict;
 use crate::points::ancestry::Ancestry;
 use crate::points::{Point, order};
+use crate::threats::ThreatOutcome;
 use crate::{Outcome, State};
 
 const SUSPICION: &str = "it was taken between an unusual change and the replacement of its VM, \
@@ -120,7 +121,7 @@ impl State {
         clearance
     }
 
-    pub(crate) fn clear_unusual_change(&mut self, vm: &VmKey, expected: bool) -> Outcome {
+    pub(crate) fn clear_unusual_change(&mut self, vm: &VmKey, expected: bool, now: u64) -> Outcome {
         let Clearance { released, marked, .. } = self.clearance(vm, expected);
         if released.is_empty() {
             return Outcome::Done;
@@ -151,6 +152,9 @@ impl State {
         }
 
         self.changes.unusual.retain(|held, _| self.points.contains_key(held));
+
+        let outcome = if expected { ThreatOutcome::Expected } else { ThreatOutcome::Cleared };
+        self.record_threats_as(&outcome, now);
         Outcome::Done
     }
 
