@@ -155,6 +155,7 @@ impl State {
         }
         // What operators protected or revoked while the storage nodes were away remains so.
         let backup_ms = self.recovery.as_ref().map_or(0, |recovery| recovery.state_ms);
+        self.adopt_findings(&own.findings, backup_ms);
         for (id, hold) in own.retention.holds {
             if hold.at_ms > backup_ms && self.points.contains_key(&id) {
                 self.retention.holds.entry(id).or_insert(hold);
@@ -198,6 +199,7 @@ impl State {
         self.add_keys(other.keys);
         self.merge_offsite(other.offsite);
         self.adopt_unusual_changes(other.changes);
+        self.adopt_findings(&other.findings, 0);
         self.merge_workloads(&other.workloads);
     }
 }

@@ -79,6 +79,7 @@ impl State {
             group.vms.remove(key);
             group.own_policies.remove(key);
         }
+        self.drop_abandoned_ledgers(key, None);
     }
 
     /// A restore has removed the VM and put another one in its place, which may have a new id.

@@ -150,6 +150,11 @@ pub enum OffsiteRefusal {
 }
 
 impl TargetChange {
+    pub(crate) fn tells_of_findings(&self) -> bool {
+        matches!(self, Self::Update { update: CopyUpdate::Noted(notes), .. }
+            if notes.iter().any(|(_, note)| note.verdict.scan.is_some()))
+    }
+
     /// The command that applies this to a target.
     pub fn of(self, target: TargetId) -> Change {
         Change::Offsite(Box::new(OffsiteChange { target, change: self }))

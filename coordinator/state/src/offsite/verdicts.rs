@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{OffsiteCopy, OffsiteState, Repository, RetrievalEnd, Target};
 use crate::State;
+use crate::findings::{INFECTED_COPY, ScanVerdict};
 use crate::points::Point;
 use crate::points::imports::{IMPORT_HOLDER, job_of};
 use crate::points::last_clean::CleanReason;
@@ -33,6 +34,9 @@ pub struct PointVerdict {
     /// Whether the suspicion is only an alarm about unusual change, which may have been false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub may_be_encrypted: bool,
+    /// What the findings and marks of its VM say about it. Only notes and imports have this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scan: Option<ScanVerdict>,
     /// Who holds it, and why. Empty: it is not held.
     pub hold: String,
     /// Whether that hold is an operator's lock.
@@ -109,10 +113,21 @@ impl State {
         repository: &Repository,
         id: &PointId,
     ) -> PointVerdict {
-        let noted = || repository.notes.get(id).map(|it| it.verdict.clone()).unwrap_or_default();
         if target.settings.pulls() {
-            return noted();
+            return repository.notes.get(id).map(|note| note.verdict.clone()).unwrap_or_default();
         }
+
+        self.with_findings(*id, repository, self.own_copy_verdict(target, repository, id))
+    }
+
+    fn own_copy_verdict(
+        &self,
+        target: &Target,
+        repository: &Repository,
+        id: &PointId,
+    ) -> PointVerdict {
+        let noted = || repository.notes.get(id).map(|it| it.verdict.clone()).unwrap_or_default();
+
         // The state has lost such a point, and cannot have released it.
         let is_found = repository.copies.get(id).is_some_and(|copy| copy.policies.is_empty());
         if let Some(RetrievalEnd::Done(retrieved)) =
@@ -167,6 +182,7 @@ impl State {
         let lineages = self.missing_lineages(repository);
         let with_failing_check = self.changes.failures.keys().flat_map(|vm| self.points.of(vm));
         let discarded_points = self.rolled_back_points();
+        let scan_verdicts = self.scan_verdicts(repository);
         let ids: BTreeSet<_> = match self.incidents.is_empty() {
             true => (repository
                 .notes
@@ -180,6 +196,7 @@ impl State {
             .chain(with_failing_check.map(|point| &point.id))
             .chain(self.test_restores.values().map(|test| &test.point))
             .chain(&discarded_points)
+            .chain(scan_verdicts.keys())
             .collect(),
             false => repository.copies.keys().collect(),
         };
@@ -197,6 +214,7 @@ impl State {
             if is_discarded && verdict.suspicion.is_empty() {
                 DISCARDED.clone_into(&mut verdict.suspicion);
             }
+            verdict.scan = scan_verdicts.get(id).copied();
             verdict.is_change_settled = copy.has_change_warning && self.is_change_settled(id, copy);
             verdict.locked_until_ms = self.operator_lock(id).map(|lock| lock.until_ms);
             verdict.lineage = lineages.get(id).cloned().or_else(|| noted.verdict.lineage.clone());
@@ -266,6 +284,8 @@ impl State {
 
     /// Leaves the suspicion of a point with its copies, before the point is removed.
     pub(crate) fn leave_suspicion(&mut self, id: PointId) {
+        self.keep_doubt_in_proofs(id);
+
         let Some(point) = self.stored_point(&id) else { return };
         match self.suspect_verdict(point).filter(|_| self.offsite.has_copy(id)) {
             Some(verdict) => self.offsite.suspects.insert(id, verdict),
@@ -358,6 +378,14 @@ impl State {
 
     /// A lasting suspicion replaces one that a restore can clear, and nothing else does.
     pub(crate) fn suspect(&mut self, id: PointId, verdict: PointVerdict) {
+        if let Some(scan) = verdict.scan {
+            self.adopt_scan_verdict(id, scan);
+        }
+        // That suspicion follows from findings and marks, and ends with them.
+        if verdict.suspicion == INFECTED_COPY {
+            return;
+        }
+
         let weight = |it: &PointVerdict| it.is_suspect().then_some(!it.restore_clears);
         if weight(&verdict) > weight(&self.verdict(&id)) {
             let PointVerdict { suspicion, restore_clears, may_be_encrypted, .. } = verdict;
@@ -397,8 +425,14 @@ impl PointVerdict {
 
 impl From<&rpc::Point> for PointVerdict {
     fn from(point: &rpc::Point) -> Self {
-        let rpc::PointVerdict { restore_clears, hold, .. } =
+        let rpc::PointVerdict { restore_clears, hold, is_tainted, is_last_clean, .. } =
             point.verdict.clone().unwrap_or_default();
+        let scan = if is_tainted || point.suspicion == INFECTED_COPY {
+            Some(ScanVerdict::Tainted)
+        } else {
+            is_last_clean.then_some(ScanVerdict::LastClean)
+        };
+
         let test = |level: VerificationLevel| {
             let rpc::Verification { unix_ms: at_ms, took_ms, by, failure, .. } =
                 point.verified.iter().find(|check| check.level == level.name())?.clone();
@@ -408,12 +442,17 @@ impl From<&rpc::Point> for PointVerdict {
             .into_iter()
             .filter_map(test)
             .collect();
-        Self { suspicion: point.suspicion.clone(), restore_clears, hold, tests, ..Self::default() }
+        let suspicion = point.suspicion.clone();
+        Self { suspicion, restore_clears, scan, hold, tests, ..Self::default() }
     }
 }
 
 impl From<PointVerdict> for rpc::PointVerdict {
-    fn from(PointVerdict { suspicion, restore_clears, hold, is_lock, .. }: PointVerdict) -> Self {
-        Self { suspicion, restore_clears, hold, is_lock }
+    fn from(verdict: PointVerdict) -> Self {
+        let PointVerdict { suspicion, restore_clears, scan, hold, is_lock, .. } = verdict;
+        let is_tainted = scan == Some(ScanVerdict::Tainted);
+        let is_last_clean = scan == Some(ScanVerdict::LastClean);
+
+        Self { suspicion, restore_clears, hold, is_lock, is_tainted, is_last_clean }
     }
 }

@@ -3,7 +3,8 @@
 //!
 //! A point that is known to be worse than an earlier one is passed over: it is damaged or suspect, or
 //! a restore has discarded its data. Where only the operator knows which of two points is better, the
-//! name means neither, and the refusal names both.
+//! name means neither, and the refusal names both. So it is with a point that has or follows an open
+//! finding, which may be false.
 
 use std::fmt;
 
@@ -12,6 +13,7 @@ use outrider_proto::windows_names;
 
 use super::{Point, order};
 use crate::State;
+use crate::findings::{CleanPoint, ScanVerdict, UnknownCleanPoint};
 use crate::retention::moment;
 
 /// The newest point that nothing is known to be better than.
@@ -36,6 +38,8 @@ pub struct PointDoubt {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DoubtReason {
+    /// What the point has or follows, as a predicate.
+    Finding(String),
     /// The alarm may be false, and then an earlier point would lose data.
     UnusualChange,
     /// The check for an unusual change has not ended.
@@ -59,17 +63,10 @@ impl State {
         let history = self.history_before(vm, before_ms);
         let newest = *history.last()?;
 
-        let is_left_behind = |point: &Point| {
-            self.is_rolled_back(vm, point) && self.written_ms(vm).is_some_and(|ms| ms < before_ms)
-        };
-        let present_line = newest.ancestry.as_deref().filter(|_| !is_left_behind(newest));
-        let is_discarded = |point: &Point| {
-            is_left_behind(point) || present_line.is_some_and(|line| line.excludes(point))
-        };
+        let mut candidates = self.present_line(vm, &history, before_ms);
+        let is_newest_discarded = candidates.last().is_none_or(|last| last.id != newest.id);
 
         let flaws = |point: &&Point| (self.missing(&point.id), self.suspicion(point));
-        let mut candidates = history.clone();
-        candidates.retain(|point| !is_discarded(point));
         if candidates.iter().all(|point| self.missing(&point.id) > 0) {
             candidates = history;
         }
@@ -77,13 +74,18 @@ impl State {
 
         // The fabric that had the alarm is gone, so nobody has said whether it was false.
         let last = *candidates.last()?;
-        if self.carried_suspicion(&last.id).is_some_and(|verdict| verdict.may_be_encrypted) {
+        let carried = self.carried_suspicion(&last.id);
+        if carried.is_some_and(|verdict| verdict.scan == Some(ScanVerdict::Tainted)) {
+            let doubt = Some(PointDoubt::new(DoubtReason::noted_finding(), last, None));
+            return Some(PointChoice { point: last, doubt, passed_over: None });
+        }
+        if carried.is_some_and(|verdict| verdict.may_be_encrypted) && !self.is_tainted(point) {
             let clean = Some(point).filter(|point| self.suspicion(point).is_none());
             let doubt = Some(PointDoubt::new(DoubtReason::UnusualChange, last, clean));
             return Some(PointChoice { point: last, doubt, passed_over: None });
         }
 
-        let flaw = if is_discarded(newest) {
+        let flaw = if is_newest_discarded {
             "has data that a restore or a rollback has discarded"
         } else {
             self.flaw_of(newest)
@@ -93,6 +95,47 @@ impl State {
         candidates.truncate(candidates.iter().position(|other| other.id == point.id)?);
         candidates.retain(|earlier| flaws(earlier) == (0, None));
         Some(PointChoice { point, doubt: self.doubt_about(point, &candidates), passed_over })
+    }
+
+    /// What `--last-clean` means among the points that were taken before a time: the newest intact one
+    /// of the VM's present line that precedes all open findings, suspect marks and unusual changes,
+    /// and that is known to be clean.
+    ///
+    /// # Errors
+    /// No such point is known.
+    pub fn last_clean_point(
+        &self,
+        vm: &VmKey,
+        before_ms: u64,
+    ) -> Result<CleanPoint<'_>, UnknownCleanPoint> {
+        let history = self.history_before(vm, before_ms);
+
+        self.last_clean_among(vm, &self.present_line(vm, &history, before_ms))
+    }
+
+    /// Whether a VM's present data is what `--last-clean` is to replace.
+    pub fn needs_clean_point(&self, vm: &VmKey) -> bool {
+        self.infection_of_disks(vm).is_some()
+            || self.last_clean_ms(vm, u64::MAX).is_some()
+            || self.unassessed_point(vm).is_some()
+    }
+
+    /// A VM's history without the points whose data a restore had discarded by a time.
+    fn present_line<'s>(
+        &self,
+        vm: &VmKey,
+        history: &[&'s Point],
+        before_ms: u64,
+    ) -> Vec<&'s Point> {
+        let is_left_behind = |point: &Point| {
+            self.is_rolled_back(vm, point) && self.written_ms(vm).is_some_and(|ms| ms < before_ms)
+        };
+        let newest = history.last().filter(|newest| !is_left_behind(newest));
+        let line = newest.and_then(|newest| newest.ancestry.as_deref());
+        let is_discarded =
+            |point: &Point| is_left_behind(point) || line.is_some_and(|line| line.excludes(point));
+
+        history.iter().copied().filter(|point| !is_discarded(point)).collect()
     }
 
     /// When the last point before the unusual change was taken that the VM's disks have, or else the
@@ -121,7 +164,10 @@ impl State {
 
     /// `earlier_points` are sound, and the oldest comes first.
     fn doubt_about(&self, point: &Point, earlier_points: &[&Point]) -> Option<PointDoubt> {
-        let (reason, earlier) = if let Some((held, _)) = self.change_before(point) {
+        let (reason, earlier) = if let Some(cause) = self.infection_cause(point) {
+            let clean = self.last_clean_point(&point.vm, point.taken_ms.saturating_add(1));
+            (DoubtReason::Finding(cause.flaw), clean.ok().map(|clean| clean.point))
+        } else if let Some((held, _)) = self.change_before(point) {
             (DoubtReason::UnusualChange, Some(self.last_intact(held)))
         } else if self.is_unassessed(point) {
             (DoubtReason::OpenCheck, self.point_before_unassessed(&point.vm))
@@ -169,6 +215,13 @@ impl State {
     }
 }
 
+impl DoubtReason {
+    /// For a copy, whose note tells no more than that it is tainted.
+    pub fn noted_finding() -> Self {
+        Self::Finding("has or follows a finding of a scan, or a point marked suspect".to_owned())
+    }
+}
+
 impl<'s> PointChoice<'s> {
     /// The point, for a request that has named none.
     ///
@@ -200,13 +253,23 @@ impl PointDoubt {
             earlier: earlier.map(dated),
         }
     }
+
+    fn write_finding(&self, f: &mut fmt::Formatter<'_>, flaw: &str) -> fmt::Result {
+        write!(f, "the newest recovery point of {:?} {flaw}: ", self.vm_name)?;
+        write!(f, "choose the last clean one with --last-clean")?;
+        if let Some(DatedPoint { id, taken_ms }) = self.earlier {
+            write!(f, " ({id}, taken {})", moment(taken_ms))?;
+        }
+        write!(f, ", or the newest one with {}", self.newest)
+    }
 }
 
 impl fmt::Display for PointDoubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (flaw, alternative) = match &self.reason {
+            DoubtReason::Finding(flaw) => return self.write_finding(f, flaw),
             DoubtReason::UnusualChange => (
-                "follows an unusual change, and may hold encrypted files".to_owned(),
+                "follows an unusual change, and may have encrypted or missing files".to_owned(),
                 "before the change",
             ),
             DoubtReason::OpenCheck => (

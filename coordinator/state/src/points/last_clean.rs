@@ -8,6 +8,9 @@
 //!
 //! Damage may be unnoticed, or happen tomorrow. So during an alarm, retention also keeps all that
 //! precedes its boundary. That set cannot grow, and an operator may delete from it.
+//!
+//! The last clean point before an open finding is a boundary, too. While it is unknown, any earlier
+//! point may be that one, so an operator may delete none of them.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +25,7 @@ use crate::replay::OldRule;
 /// Why a point or a copy may be the last clean one; the weakest reason first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CleanReason {
-    /// It precedes an unusual change, and the later clean ones may have unnoticed damage.
+    /// It precedes an unusual change or a finding, and the later clean ones may have unnoticed damage.
     Fallback,
     /// An operator has held or locked a point, perhaps for that reason.
     Held,
@@ -31,10 +34,20 @@ pub enum CleanReason {
     /// A later backup is still being checked.
     OpenCheck,
     UnusualChange,
+    /// It precedes an open finding, and nothing shows which point is the last clean one.
+    UndatedFinding,
+    /// It is the last clean one of a VM with an open finding, or with a point marked suspect.
+    Finding,
 }
 
 impl CleanReason {
-    /// Whether it also stops an operator's deletion. `vm clear-change` ends exactly these reasons.
+    /// For a point that precedes a finding.
+    pub(crate) fn before_finding(is_last_clean_known: bool) -> Self {
+        if is_last_clean_known { Self::Fallback } else { Self::UndatedFinding }
+    }
+
+    /// Whether it also stops an operator's deletion. `vm clear-change`, `scan dismiss` and `point
+    /// mark` end exactly these reasons.
     pub fn binds_operators(self) -> bool {
         self >= Self::OpenCheck
     }
@@ -65,6 +78,11 @@ impl<'s> Boundary<'s> {
 impl State {
     /// Why a point may be the last clean one of its VM.
     pub fn last_clean_reason(&self, point: &Point) -> Option<CleanReason> {
+        self.change_reason(point).max(self.finding_reason(point))
+    }
+
+    /// The same without findings and marks.
+    pub(crate) fn change_reason(&self, point: &Point) -> Option<CleanReason> {
         let has_stand_ins = !self.replays(OldRule::OnlyBoundariesStay);
         let is_kept_for = |last: &Point| {
             last.id == point.id
@@ -145,6 +163,11 @@ impl State {
                     kept_copies.insert(*id, CleanReason::Fallback);
                 }
             }
+        }
+
+        for (id, reason) in self.copies_before_findings(repository) {
+            let strongest = kept_copies.entry(id).or_insert(reason);
+            *strongest = reason.max(*strongest);
         }
 
         for Boundary { vms, point, unlisted, reason } in boundaries {
@@ -229,6 +252,13 @@ impl State {
         let changed = self.unusual_changes().map(|(held, _)| &held.vm);
         for vm in rising.map(|(vm, _)| vm).chain(self.changes.pending.keys()).chain(changed) {
             boundaries.extend(self.boundaries(vm));
+        }
+
+        for vm in self.exposed_vms() {
+            let kept = self.points_kept_for_findings(vm).into_iter();
+            let clean = kept.filter(|(_, reason)| *reason == CleanReason::Finding);
+            let points = clean.filter_map(|(id, _)| self.points.get(&id));
+            boundaries.extend(points.map(|point| Boundary::at(point, CleanReason::Finding)));
         }
         boundaries
     }

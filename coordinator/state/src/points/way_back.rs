@@ -112,6 +112,7 @@ impl State {
     /// Starts the removal. The point has had its delete delay, so it cannot be undeleted.
     pub(crate) fn remove_way_back(&mut self, id: PointId, now: u64) {
         let Some(point) = self.points.remove(&id) else { return };
+        self.forget_scans(&point);
 
         // A job binds one base, so its number is free for one cleanup task.
         self.lose_base(&point, Some(CleanupTaskId(point.job.0)));

@@ -194,6 +194,9 @@ impl State {
             RetentionChange::Removed { points } => {
                 for id in points {
                     self.leave_suspicion(id);
+                    if let Some(point) = self.stored_point(&id).cloned() {
+                        self.forget_scans(&point);
+                    }
                     if let Some(point) = self.points.remove(&id) {
                         self.lose_base(&point, None);
                         self.unqueue_copies(&id, false);

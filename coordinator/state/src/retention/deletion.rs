@@ -115,7 +115,9 @@ impl State {
                 PointProtection::Read
                 | PointProtection::Relocated
                 | PointProtection::BeforeRise
+                | PointProtection::BeforeFinding
                 | PointProtection::AwaitsAssessment
+                | PointProtection::RoutineBaseline
                 | PointProtection::AwaitsCopy { .. }
                 | PointProtection::Base,
             ) if mode != DeleteMode::Expired => {}
@@ -212,6 +214,7 @@ impl State {
             return;
         }
         if let Some(deleted) = self.retention.deleted.remove(&id) {
+            self.forget_scans(&deleted.point);
             let expired = deleted.by == RETENTION;
             let Point { vm, vm_name, .. } = deleted.point;
             self.retention.removing.insert(id, PendingRemoval { vm, vm_name, at_ms: now, expired });

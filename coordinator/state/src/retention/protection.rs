@@ -29,8 +29,12 @@ pub enum PointProtection {
     /// The VM has changed more than usual since the point: not enough for an alarm, or the alarm
     /// holds a later point.
     BeforeRise,
+    /// The point precedes an open finding or a point marked suspect, or is the last clean one.
+    BeforeFinding,
     /// A backup of the VM is still being checked for unusual change.
     AwaitsAssessment,
+    /// A later backup will be compared with the point.
+    RoutineBaseline,
     /// The point still has to be copied to this target.
     AwaitsCopy {
         target: String,
@@ -65,8 +69,15 @@ impl std::fmt::Display for PointProtection {
             Self::BeforeRise => {
                 f.write_str("its VM has written more incompressible data than usual since then")
             }
+            Self::BeforeFinding => f.write_str(
+                "its VM has an open finding or a point marked suspect, and it may be the last \
+                 clean one",
+            ),
             Self::AwaitsAssessment => {
                 f.write_str("a backup of its VM is still being checked for unusual change")
+            }
+            Self::RoutineBaseline => {
+                f.write_str("later backups are compared with it, to notice deleted files")
             }
             Self::AwaitsCopy { target } => {
                 write!(f, "it still has to be copied to target {target:?}")
@@ -103,10 +114,17 @@ impl State {
         if self.unassessed_point(&point.vm).is_some() {
             return Some(PointProtection::AwaitsAssessment);
         }
-        if self.last_clean_reason(point).is_some() {
+        if self.finding_reason(point).is_some() {
+            return Some(PointProtection::BeforeFinding);
+        }
+        if self.change_reason(point).is_some() {
             return Some(PointProtection::BeforeRise);
         }
-        self.is_base(point).then_some(PointProtection::Base).or_else(|| self.awaits_copy(id, now))
+        if self.is_base(point) {
+            return Some(PointProtection::Base);
+        }
+        self.awaits_copy(id, now)
+            .or_else(|| self.is_routine_baseline(point).then_some(PointProtection::RoutineBaseline))
     }
 
     /// The hold on a point: one that was set, or that of an unusual change.
