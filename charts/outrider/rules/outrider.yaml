@@ -12,7 +12,7 @@ groups:
       # Every alarm of the fabric; docs/reference/alarms.md explains each code. The coordinators' own messages (`[alerts]`) have
       # more detail. These codes mean that VMs are not protected, or that data is in danger:
       - alert: OutriderAlarm
-        expr: outrider:alarms:max{code=~"no-majority|fabric-lost|keys-missing|no-layout|storage-unreadable|storage-empty|storage-full|storage-read-only|copies-missing|target-tampered|copy-missed|copy-lock-expiring|backup-failing|backup-late|backup-missing|wal-gap|wal-fork|wal-stopped|point-damaged|tracking-mismatch|unusual-change|failover-failed|split-brain|write-unfinished"} > 0
+        expr: outrider:alarms:max{code=~"no-majority|fabric-lost|keys-missing|no-layout|storage-unreadable|storage-empty|storage-full|storage-read-only|copies-missing|target-tampered|copy-missed|copy-lock-expiring|backup-failing|backup-late|backup-missing|wal-gap|wal-fork|wal-stopped|point-damaged|tracking-mismatch|unusual-change|scan-finding|failover-failed|split-brain|write-unfinished"} > 0
         for: 1m
         labels:
           severity: critical
@@ -21,7 +21,7 @@ groups:
           description: "`outrider status` and the console's page Alarms name the object and say what to do."
           runbook: "docs/reference/alarms.md, row {{ $labels.code }}"
       - alert: OutriderAlarm
-        expr: outrider:alarms:max{code!~"no-majority|fabric-lost|keys-missing|no-layout|storage-unreadable|storage-empty|storage-full|storage-read-only|copies-missing|target-tampered|copy-missed|copy-lock-expiring|backup-failing|backup-late|backup-missing|wal-gap|wal-fork|wal-stopped|point-damaged|tracking-mismatch|unusual-change|failover-failed|split-brain|write-unfinished"} > 0
+        expr: outrider:alarms:max{code!~"no-majority|fabric-lost|keys-missing|no-layout|storage-unreadable|storage-empty|storage-full|storage-read-only|copies-missing|target-tampered|copy-missed|copy-lock-expiring|backup-failing|backup-late|backup-missing|wal-gap|wal-fork|wal-stopped|point-damaged|tracking-mismatch|unusual-change|scan-finding|failover-failed|split-brain|write-unfinished"} > 0
         for: 1m
         labels:
           severity: warning

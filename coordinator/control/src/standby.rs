@@ -247,7 +247,7 @@ pub(crate) fn wanted_point<'s>(
 ) -> Option<&'s Point> {
     let held = state.standby_point(standby);
     let is_undone = held.is_some_and(|it| it.vm != *vm);
-    let is_sound = |it: &&Point| state.suspicion(it).is_none();
+    let is_sound = |point: &&Point| state.suspicion(point).is_none() && !state.is_tainted(point);
     // A slow rise is noticed some points after it began.
     if let Some((clean, change)) = state.unusual_change_of(vm) {
         // It has run since, and was failed back.
@@ -265,7 +265,8 @@ pub(crate) fn wanted_point<'s>(
         let is_last_copy = held.is_none() && !state.is_ahead_of_standby(clean, standby);
         return Some(clean).filter(|it| !is_last_copy && is_sound(it)).or(held);
     }
-    let latest = state.latest(vm).filter(|it| is_sound(it) && state.unassessed_point(vm).is_none());
+    let latest = state.latest(vm).and_then(|latest| unless_tainted(state, latest));
+    let latest = latest.filter(|point| is_sound(point) && state.unassessed_point(vm).is_none());
     latest
         .filter(|it| is_undone || state.is_ahead_of_standby(it, standby))
         .or(held.filter(|_| !is_undone))
@@ -274,8 +275,18 @@ pub(crate) fn wanted_point<'s>(
 /// The point that takes the place of a standby's changed data.
 fn resync_point<'s>(state: &'s State, vm: &VmKey, standby: &Standby) -> Option<&'s Point> {
     let clean = state.unusual_change_of(vm).map(|(point, _)| state.last_intact(point));
+    let best = clean.or(state.latest(vm)).and_then(|point| unless_tainted(state, point));
 
-    clean.or(state.latest(vm)).or(state.standby_point(standby))
+    best.or(state.standby_point(standby))
+}
+
+/// The point itself, or the last clean one if it has or follows a finding.
+fn unless_tainted<'s>(state: &'s State, point: &'s Point) -> Option<&'s Point> {
+    if !state.is_tainted(point) {
+        return Some(point);
+    }
+
+    state.last_clean_point(&point.vm, u64::MAX).ok().map(|clean| clean.point)
 }
 
 fn routine(

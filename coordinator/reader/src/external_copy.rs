@@ -362,6 +362,22 @@ impl ExternalCopy {
         })
     }
 
+    /// The copy of a VM whose note calls it the last clean one. `None` also if a note is lost that
+    /// may have taken that back.
+    pub fn last_clean(&self, vm: &str) -> Option<rpc::Point> {
+        let mut points = self.index.list(vm);
+        if points.windows(2).any(|pair| pair[0].vm != pair[1].vm) {
+            return None;
+        }
+
+        points.retain(|point| point.verdict.as_ref().is_some_and(|noted| noted.is_last_clean));
+        let is_uncertain = |point: &rpc::Point| {
+            point.point_id.parse().is_ok_and(|id| self.unknown_verdicts.contains(&id))
+        };
+        // Of two notes, one is outdated, and the earlier point is the safer one.
+        points.into_iter().next().filter(|point| point.suspicion.is_empty() && !is_uncertain(point))
+    }
+
     /// The points that are left out, and may be later ones of the same VM as this one.
     pub fn omitted_after(&self, point: PointId) -> Vec<PointId> {
         let stored = match &self.storage {

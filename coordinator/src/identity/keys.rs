@@ -265,6 +265,7 @@ impl FabricKeys for KeyRing {
             copies: Vec::new(),
             verdict: None,
             change_warning: change_warning_of_copy(state, point).unwrap_or_default(),
+            finding_warning: String::new(),
             unassessed: false,
             ..point_view(state, point)
         };

@@ -71,6 +71,10 @@ function Restore-OutriderVM {
     Restores VMs from recovery points. With WhatIf, it returns the coordinators' plan.
     .PARAMETER Source
     A recovery point; or a VM or its name, for its newest recovery point.
+    .PARAMETER LastClean
+    For a VM: its last clean recovery point instead, before the first open finding of a scan.
+    .PARAMETER AcceptInfected
+    Take a recovery point although it is infected or marked suspect.
     .PARAMETER Overwrite
     Replace the VM of that name. It asks first, unless -Confirm:$false is given.
     .PARAMETER Discard
@@ -99,6 +103,8 @@ function Restore-OutriderVM {
         [switch] $Again,
         [switch] $PowerOn,
         [switch] $Instant,
+        [switch] $LastClean,
+        [switch] $AcceptInfected,
         [hashtable] $Setting = @{},
         [switch] $Wait
     )
@@ -114,6 +120,8 @@ function Restore-OutriderVM {
             connect = $Connect.IsPresent; again = $Again.IsPresent
         }
         if ($Discard) { $body.discard = $true }
+        if ($LastClean) { $body.last_clean = $true }
+        if ($AcceptInfected) { $body.accept_infected = $true }
         foreach ($key in $Setting.Keys) { $body[$key] = $Setting[$key] }
         $label = Add-Source $body $Source
         $action = if ($Overwrite) { 'Restore, replacing the existing VM' } else { 'Restore' }
@@ -132,6 +140,10 @@ function Start-OutriderRollback {
     Turns VMs off, and puts their disks back to recovery points. With WhatIf, it returns the coordinators' plan.
     .PARAMETER Source
     A recovery point; or a VM or its name, for its newest recovery point.
+    .PARAMETER LastClean
+    For a VM: its last clean recovery point instead, before the first open finding of a scan.
+    .PARAMETER AcceptInfected
+    Take a recovery point although it is infected or marked suspect.
     .PARAMETER Quick
     Compare only what change tracking names. The next backup then compares all data.
     .PARAMETER KeepReplaced
@@ -153,6 +165,8 @@ function Start-OutriderRollback {
         [switch] $Discard,
         [switch] $Again,
         [switch] $PowerOn,
+        [switch] $LastClean,
+        [switch] $AcceptInfected,
         [hashtable] $Setting = @{},
         [switch] $Wait
     )
@@ -160,6 +174,8 @@ function Start-OutriderRollback {
     process {
         $body = @{ quick = $Quick.IsPresent; keep_replaced = $KeepReplaced.IsPresent; again = $Again.IsPresent; power_on = $PowerOn.IsPresent }
         if ($Discard) { $body.discard = $true }
+        if ($LastClean) { $body.last_clean = $true }
+        if ($AcceptInfected) { $body.accept_infected = $true }
         foreach ($key in $Setting.Keys) { $body[$key] = $Setting[$key] }
         $label = Add-Source $body $Source
         try {

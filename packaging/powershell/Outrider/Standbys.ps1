@@ -53,6 +53,10 @@ function Invoke-OutriderStandby {
     The recovery point, or its id, with which an unplanned failover starts one VM.
     .PARAMETER Force
     Starts or removes a standby that was changed outside Outrider, and starts a VM although another copy of it may be running.
+    .PARAMETER LastClean
+    An unplanned failover starts the VMs with their last clean recovery points.
+    .PARAMETER AcceptInfected
+    Fails over although the data is infected or marked suspect.
     .PARAMETER AcceptLoss
     Switches although the VM then lacks a disk or newer data, or has doubtful data.
     .EXAMPLE
@@ -68,11 +72,15 @@ function Invoke-OutriderStandby {
         [switch] $Partial,
         [switch] $TurnOff,
         [switch] $Force,
+        [switch] $LastClean,
+        [switch] $AcceptInfected,
         [switch] $AcceptLoss
     )
     begin {
         $id = "$([guid]::NewGuid())"
         $request = @{ id = $id; operation = $Operation -replace 'Failover', '_failover'; vms = @(); partial = ($Partial -or $Operation -notin 'PlannedFailover', 'Failback'); turn_off = [bool] $TurnOff; force = [bool] $Force; accept_loss = [bool] $AcceptLoss }
+        if ($LastClean) { $request.last_clean = $true }
+        if ($AcceptInfected) { $request.accept_infected = $true }
         if ($Before) { $request.before_unix_ms = ([DateTimeOffset] $Before).ToUnixTimeMilliseconds() }
     }
     process {

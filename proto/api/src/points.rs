@@ -32,6 +32,8 @@ calls! {
     list_last: GET "/points/last" (LastPointQuery) -> PointPage, Viewer;
     /// one recovery point; the first 8 characters of its id suffice
     show: GET "/points/{point}" () -> PointAnswer, Viewer;
+    /// the nearest recovery point from which this one descends
+    show_previous: GET "/points/{point}/previous" () -> PreviousPoint, Viewer;
     /// ask the storage nodes how many replicas of a recovery point they hold
     count_replicas: GET "/points/{point}/replicas" () -> ReplicaCount, Viewer, leader_only;
     /// read back all replicas of a recovery point and record the result; repeat it until it has
@@ -105,8 +107,20 @@ view! {
         /// Set if it follows an unusual change that is not cleared, so that it may be encrypted.
         #[serde(default)]
         change_warning: String,
-        /// What speaks against restoring it: `may-be-encrypted`, `damaged`, `unreadable`, `suspect`,
-        /// `failed-check` or `incomplete`. Absent if nothing does, and without coordinators.
+        /// Set if it has or follows an open finding of a scan, or a point that is marked suspect.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        finding_warning: String,
+        /// One for each rule set that has scanned it, the latest last.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        scans: Vec<crate::PointScanResult> = Vec::new(),
+        /// How many open findings it has.
+        #[serde(default)]
+        open_findings: usize = 0,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        mark: Option<crate::PointMark> = None,
+        /// What speaks against restoring it: `infected`, `marked-suspect`, `follows-finding`,
+        /// `may-be-encrypted`, `damaged`, `unreadable`, `suspect`, `failed-check` or `incomplete`.
+        /// Absent if nothing does, and without coordinators.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         doubts: Vec<String> = Vec::new(),
         /// It is still being checked for unusual change, or waits for that.
@@ -250,6 +264,12 @@ pub struct PointPage {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct PointAnswer {
     pub point: RecoveryPoint,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct PreviousPoint {
+    /// Null if none is kept.
+    pub point: Option<RecoveryPoint>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]

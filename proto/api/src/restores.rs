@@ -221,6 +221,10 @@ pub struct BulkRestoreRequest {
     pub before_unix_ms: u64,
     /// Take the point before each VM's unusual change. Without a time, no other VM is replaced.
     pub before_change: bool,
+    /// Take the last clean point of each VM. Without a time, no VM of several is replaced that has
+    /// no open finding, no point marked suspect and no unusual change.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub last_clean: bool,
     /// For all VMs. `point_id`, `vm` and `to_host` are ignored; a `*` in `name` stands for the VM's own name.
     pub options: RestoreRequest,
     /// Test restores: each VM is removed after the check, and the result is recorded.
@@ -378,6 +382,9 @@ pub struct FileRestoreRequest {
     pub point: String,
     /// For its newest recovery point, instead of `point`.
     pub vm: String,
+    /// With `vm`: its last clean recovery point instead.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub last_clean: bool,
     pub paths: Vec<String>,
     /// From 1; 0: any.
     pub disk: u32,
@@ -396,6 +403,12 @@ pub struct DiskRestoreRequest {
     pub point: String,
     /// For its newest recovery point, instead of `point`.
     pub vm: String,
+    /// With `vm`: its last clean recovery point instead.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub last_clean: bool,
+    /// Restore the disk although its recovery point is infected or marked suspect.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accept_infected: bool,
     /// The disk's id, slot, or number from 1.
     pub disk: String,
     /// Name or id of the VM that gets the disk; empty: only its file is written.

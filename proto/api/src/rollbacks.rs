@@ -44,6 +44,10 @@ pub struct BulkRollbackRequest {
     pub before_unix_ms: u64,
     /// Take the point before each VM's unusual change. Without a time, other VMs are left out.
     pub before_change: bool,
+    /// Take the last clean point of each VM. Without a time, those of several VMs are left out that
+    /// have no open finding, no point marked suspect and no unusual change.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub last_clean: bool,
     /// For all VMs. `point_id` and `vm` are ignored.
     pub options: RollbackRequest,
     /// The caller waits for the jobs, and calls `POST /restores/bulk/confirm` if they succeed. Until

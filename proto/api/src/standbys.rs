@@ -266,6 +266,13 @@ pub struct StandbyRequest {
     pub vms: Vec<WantedStandby>,
     /// An unplanned failover to the newest recovery points before this time.
     pub before_unix_ms: u64,
+    /// An unplanned failover to the last clean recovery points. Of several VMs, those without an
+    /// open finding, a point marked suspect or an unusual change start as they would without it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub last_clean: bool,
+    /// Fail over although the data is infected or marked suspect.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accept_infected: bool,
     /// Wait so long for each VM to boot; 0: only a test does.
     pub boot_check_ms: u64,
     /// Only this text on the serial console counts as a boot (libvirt). With it, every operation

@@ -448,6 +448,9 @@ pub struct RetrieveRequest {
     pub point_id: String,
     /// Without `point_id`: the VM's latest point on the target.
     pub vm: String,
+    /// With `vm`: its last clean point on the target instead.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub last_clean: bool,
     /// Only estimate.
     pub dry_run: bool,
 }

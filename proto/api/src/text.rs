@@ -68,7 +68,8 @@ pub fn cleanup_state(state: rpc::DutyState) -> &'static str {
 }
 
 /// The conditions of VMs, the worst first.
-pub const CONDITIONS: [&str; 16] = [
+pub const CONDITIONS: [&str; 17] = [
+    "infected",
     "failing",
     "never-backed-up",
     "damaged",

@@ -46,6 +46,10 @@ macro_rules! restore_options {
             /// For its newest recovery point, instead of `point_id`.
             #[arg(skip)]
             pub vm: String,
+            /// With `vm`: its last clean recovery point instead.
+            #[arg(skip)]
+            #[serde(skip_serializing_if = "is_default")]
+            pub last_clean: bool,
             /// Empty: where the VM ran last.
             #[arg(skip)]
             pub to_host: String,
@@ -68,6 +72,10 @@ macro_rules! restore_options {
             /// For its newest recovery point, instead of `point_id`.
             #[arg(skip)]
             pub vm: String,
+            /// With `vm`: its last clean recovery point instead.
+            #[arg(skip)]
+            #[serde(skip_serializing_if = "is_default")]
+            pub last_clean: bool,
             /// Compare only what change tracking names. The next backup then compares all data
             #[arg(long)]
             pub quick: bool,
@@ -86,6 +94,7 @@ macro_rules! restore_options {
                 RestoreRequest {
                     point_id: self.point_id,
                     vm: self.vm,
+                    last_clean: self.last_clean,
                     overwrite: true,
                     $($($name: restore_options!(@first self.$name, $rollback_flag),)?)*
                     ..RestoreRequest::default()
@@ -203,6 +212,13 @@ restore_options! {
     force: bool => force, rollback {
         /// Roll back although the VM would exist twice or get no new generation ID, or a host
         /// cannot tell whether a clone builds on it
+        #[arg(long)]
+    };
+
+    /// Restore a recovery point although it is infected or marked suspect
+    #[arg(long)]
+    accept_infected: bool, rollback {
+        /// Roll back to a recovery point although it is infected or marked suspect
         #[arg(long)]
     };
 

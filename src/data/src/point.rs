@@ -11,6 +11,7 @@ mod serve;
 mod show;
 
 use clap::Subcommand;
+use outrider_cli_manage::findings;
 use outrider_terminal::CommandResult;
 pub use retention::lock_length;
 
@@ -39,6 +40,8 @@ pub(super) enum Command {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Mark recovery points as suspect or as clean, or remove their marks
+    Mark(findings::MarkArgs),
     /// Copy recovery points into a folder, for example on a removable disk, or continue a copy. They stay encrypted, and
     /// are read with `--offline --kit FILE --from DIR`
     Copy(copy::Args),
@@ -62,6 +65,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
             Box::pin(list::run(&vm.unwrap_or_default(), &offline, &connection, json)).await
         }
         Command::Show { point, connection } => show::run(&point, &connection, json).await,
+        Command::Mark(args) => findings::mark(args, json).await,
         Command::Copy(args) => Box::pin(copy::run(args, json)).await,
         Command::Import(args) => Box::pin(import::run(args, json)).await,
         Command::Serve(args) => Box::pin(serve::run(args, json)).await,

@@ -48,7 +48,7 @@ pub(super) struct Args {
     before: Option<u64>,
     /// For a VM with an unusual change, the last recovery point before that change. Without
     /// --before, no other VM is replaced
-    #[arg(long, conflicts_with_all = ["point", "without_coordinators"])]
+    #[arg(long, conflicts_with_all = ["point", "last_clean", "without_coordinators"])]
     before_change: bool,
     /// The host to restore on; without it where the VM ran last. Several VMs are spread over the hosts given, or over those
     /// of their cluster
@@ -128,8 +128,9 @@ impl Args {
     fn request(self) -> api::RestoreRequest {
         let (point_id, vm) = self.which.first();
         let to_host = self.to_host.first().cloned().unwrap_or_default();
+        let last_clean = self.which.last_clean;
 
-        api::RestoreRequest { point_id, vm, to_host, ..self.options.0 }
+        api::RestoreRequest { point_id, vm, last_clean, to_host, ..self.options.0 }
     }
 
     /// Checks the options about the VM that is replaced. A coordinator of 0.6.0 stores no way back,
@@ -267,6 +268,7 @@ async fn to_dir(args: Args, json: bool) -> CommandResult {
     let Some(fabric) = args.offline.open_for(CopyScope::of(&point, &vm)).await? else {
         return Err(CommandError::usage("--offline needs --kit FILE"));
     };
+    let point = if args.which.last_clean { fabric.last_clean(&vm)? } else { point };
     let reading = fabric.read(&point, &vm).await?.waiting(STORAGE_TIMEOUT, announce_outage);
     let consent = ExportConsent { zero_lost: options.zero_lost, decrypt: options.decrypt };
     let to = Path::new(&options.folder);
@@ -282,6 +284,7 @@ async fn to_standard_output(args: Args, json: bool) -> CommandResult {
         || for_hosts
         || options.zero_lost
         || args.which.is_several()
+        || args.which.last_clean
         || args.map.is_some()
         || args.through.agent.is_some() && vm.is_empty()
     {

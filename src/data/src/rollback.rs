@@ -24,7 +24,7 @@ pub(super) struct Args {
     before: Option<u64>,
     /// For a VM with an unusual change, the last recovery point before that change. Without
     /// --before, other VMs are left out
-    #[arg(long, conflicts_with = "point")]
+    #[arg(long, conflicts_with_all = ["point", "last_clean"])]
     before_change: bool,
     #[command(flatten)]
     options: Flags<api::RollbackRequest>,
@@ -50,7 +50,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let mode = RunMode { dry_run: args.dry_run, check: args.check, wait: args.wait };
     if !args.which.is_several() && args.before.is_none() && !args.before_change {
         let (point_id, vm) = args.which.first();
-        let request = api::RollbackRequest { point_id, vm, ..options };
+        let last_clean = args.which.last_clean;
+        let request = api::RollbackRequest { point_id, vm, last_clean, ..options };
         return one::run(&operator, request, mode, json).await;
     }
 
@@ -61,6 +62,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         // 0 would stand for the newest point.
         before_unix_ms: args.before.map_or(0, |before_ms| before_ms.max(1)),
         before_change: args.before_change,
+        last_clean: args.which.last_clean,
         options,
         will_confirm: args.wait.wait,
     };

@@ -20,8 +20,10 @@ pub(crate) fn warn_of(point: Option<&api::RecoveryPoint>) {
     if !suspicion.is_empty() {
         output::note(format!("recovery point {point_id} is suspect: {suspicion}"));
     }
-    if !change_warning.is_empty() {
-        output::note(change_warning);
+    for warning in [&point.finding_warning, change_warning] {
+        if !warning.is_empty() {
+            output::note(warning);
+        }
     }
 }
 

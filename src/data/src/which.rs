@@ -1,31 +1,57 @@
 //! The options that choose recovery points: by id, by VM, or by protection group.
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use outrider_api as api;
 use outrider_client::Operator;
 use outrider_coordinator::latest_point;
+use outrider_proto::error_code::LAST_CLEAN_UNKNOWN;
 use outrider_proto::rpc;
 use outrider_proto::shell::quote;
+use outrider_proto::status::status;
 use outrider_reader::CopyScope;
 use outrider_repository::OpenPoint;
-use outrider_terminal::CommandError;
+use outrider_terminal::{CommandError, output};
 
 use super::connect::Connection;
 use super::without_coordinators::OfflineAccess;
 use crate::warnings::announce_access;
 
-#[derive(Debug, Args)]
-#[group(required = true, multiple = true)]
+#[derive(Debug, Clone, Args)]
+#[command(group(ArgGroup::new("selector").required(true).multiple(true)))]
 pub(super) struct PointSelector {
     /// A recovery point. With --vm, it must be one of that VM
-    #[arg(long)]
+    #[arg(long, group = "selector")]
     pub(super) point: Option<String>,
     /// The newest recovery point of a VM (name or id)
-    #[arg(long)]
+    #[arg(long, group = "selector")]
     pub(super) vm: Option<String>,
+    /// With --vm: its last clean recovery point, before the first open finding of a scan, a point
+    /// marked suspect or an unusual change
+    #[arg(long, conflicts_with = "point")]
+    pub(super) last_clean: bool,
 }
 
 impl PointSelector {
+    pub(super) fn of_point(id: String) -> Self {
+        Self { point: Some(id), vm: None, last_clean: false }
+    }
+
+    /// Turns `--last-clean` into the point that it selects.
+    pub(super) async fn resolve_last_clean(
+        &mut self,
+        offline: &OfflineAccess,
+        connection: &Connection,
+    ) -> Result<(), CommandError> {
+        let Some(vm) = self.vm.as_deref().filter(|_| self.last_clean) else { return Ok(()) };
+
+        let id = match Box::pin(offline.open_for(CopyScope::of("", vm))).await? {
+            Some(fabric) => fabric.last_clean(vm)?,
+            None => last_clean_point(&connection.open()?, vm).await?,
+        };
+        *self = Self::of_point(id);
+        Ok(())
+    }
+
     /// Selects the VM's last point before a time, as a restore does.
     pub(super) async fn go_back(
         &mut self,
@@ -38,6 +64,7 @@ impl PointSelector {
             vms: vec![api::BulkRestoreVm { vm: vm.clone(), ..Default::default() }],
             // 0 would stand for the newest point.
             before_unix_ms: before_unix_ms.max(1),
+            last_clean: self.last_clean,
             ..Default::default()
         };
         let found = operator.choose_points(&request).await?.pop().unwrap_or_default();
@@ -47,7 +74,10 @@ impl PointSelector {
             return Err(CommandError::new(format!("cannot read VM {vm:?} at that time: {reason}"))
                 .hint(format!("`outrider point list --vm {}` lists its points.", quote(&vm))));
         };
-        self.point = Some(point.point_id);
+        if self.last_clean {
+            found.warnings.iter().for_each(output::note);
+        }
+        *self = Self::of_point(point.point_id);
         Ok(())
     }
 
@@ -60,9 +90,12 @@ impl PointSelector {
         let point = self.point.as_deref().unwrap_or_default();
         let vm = self.vm.as_deref().unwrap_or_default();
         if let Some(fabric) = offline.open_for(CopyScope::of(point, vm)).await? {
+            let point = if self.last_clean { &fabric.last_clean(vm)? } else { point };
             return Ok((fabric.read(point, vm).await?, None));
         }
+
         let operator = connection.open()?;
+        let point = if self.last_clean { &last_clean_point(&operator, vm).await? } else { point };
         let request = rpc::ReadAccessRequest {
             point_id: point.to_owned(),
             vm: vm.to_owned(),
@@ -71,13 +104,27 @@ impl PointSelector {
         let access = operator.grant_access(request).await?;
 
         if let Some((vm, chosen)) = self.vm.as_ref().zip(access.point.as_ref())
-            && self.point.is_none()
+            && point.is_empty()
         {
             note_later_point(operator.last_point(vm).await?.as_ref(), &chosen.point_id);
         }
         announce_access(&access);
         Ok((OpenPoint::in_cluster(&access, operator.identity())?, Some(operator)))
     }
+}
+
+async fn last_clean_point(operator: &Operator, vm: &str) -> Result<String, CommandError> {
+    known_clean_point(operator.call(api::finding_calls::last_clean().of(vm), &()).await?)
+}
+
+/// The id of the last clean point. Prints what limits that result.
+pub(super) fn known_clean_point(answer: api::LastCleanAnswer) -> Result<String, CommandError> {
+    let Some(point) = answer.point else {
+        return Err(status(&LAST_CLEAN_UNKNOWN, answer.unknown).into());
+    };
+
+    answer.notes.iter().for_each(output::note);
+    Ok(point.point_id)
 }
 
 /// The id of a VM's newest recovery point that is neither damaged nor suspect.
@@ -106,18 +153,22 @@ fn note_later_point(last: Option<&api::RecoveryPoint>, chosen_id: &str) {
 }
 
 // A command adds further ways to choose with `group = "which"`, and makes them conflict with these.
-#[derive(Debug, Args)]
-#[group(id = "which", required = true, multiple = true)]
+#[derive(Debug, Default, Args)]
+#[command(group(ArgGroup::new("which").required(true).multiple(true)))]
 pub(super) struct PointArgs {
     /// A recovery point; may be given several times. With one --vm, it must be one of that VM
-    #[arg(long)]
+    #[arg(long, group = "which")]
     pub(super) point: Vec<String>,
     /// The latest point of a VM (name or id); may be given several times
-    #[arg(long)]
+    #[arg(long, group = "which")]
     pub(super) vm: Vec<String>,
     /// The latest points of all VMs of a protection group
-    #[arg(long, conflicts_with_all = ["point", "vm"])]
+    #[arg(long, group = "which", conflicts_with_all = ["point", "vm"])]
     pub(super) group: Option<String>,
+    /// The last clean recovery point of each VM, before the first open finding of a scan, a point
+    /// marked suspect or an unusual change. Of several VMs, those without any are not replaced
+    #[arg(long, conflicts_with = "point")]
+    pub(super) last_clean: bool,
 }
 
 impl PointArgs {
@@ -136,12 +187,13 @@ impl PointArgs {
         api::BulkRestoreRequest {
             group: self.group.clone().unwrap_or_default(),
             vms: api::BulkRestoreVm::list(&self.vm, &self.point),
+            last_clean: self.last_clean,
             ..api::BulkRestoreRequest::default()
         }
     }
 
     /// The ids of the points that a restore may use, and the names of the VMs that have none. After
-    /// an unusual change, those are the last one before it and the newest one.
+    /// an unusual change or a finding, those are the last one before it and the newest one.
     pub(super) async fn resolve(
         &self,
         operator: &Operator,
@@ -149,6 +201,10 @@ impl PointArgs {
         let request = self.request();
         if request.group.is_empty() && self.vm.is_empty() {
             return Ok((self.point.clone(), Vec::new()));
+        }
+
+        if self.last_clean {
+            return clean_points(operator, &request).await;
         }
 
         let safe_request = api::BulkRestoreRequest { before_change: true, ..request.clone() };
@@ -165,10 +221,33 @@ impl PointArgs {
             let safe_row = safe_rows.iter().find(|safe_row| safe_row.vm == row.vm);
             let safe_id = safe_row.and_then(|row| Some(row.point.as_ref()?.point_id.clone()));
             let needs_newest = safe_id.is_none() || !newest.change_warning.is_empty();
+            if !newest.finding_warning.is_empty() {
+                let call = api::finding_calls::last_clean().of(&row.vm);
+                ids.extend(operator.call(call, &()).await?.point.map(|clean| clean.point_id));
+            }
             ids.extend(safe_id);
             ids.extend(needs_newest.then_some(newest.point_id));
         }
         ids.dedup();
         Ok((ids, without))
     }
+}
+
+/// The ids of the last clean points, and the names of the VMs for which they are unknown.
+async fn clean_points(
+    operator: &Operator,
+    request: &api::BulkRestoreRequest,
+) -> Result<(Vec<String>, Vec<String>), CommandError> {
+    let mut ids = Vec::new();
+    let mut without = Vec::new();
+
+    for row in operator.choose_points(request).await? {
+        if let Some(point) = row.point {
+            ids.push(point.point_id);
+        } else {
+            row.obstacles.iter().for_each(output::note);
+            without.push(row.vm_name);
+        }
+    }
+    Ok((ids, without))
 }

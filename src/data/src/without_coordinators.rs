@@ -9,9 +9,11 @@ use outrider_coordinator::recovery::DiscoveredFabric;
 use outrider_postgres::FetchAnswer;
 use outrider_process::identity::TemporaryIdentity;
 use outrider_process::secret::kit::RecoveryKit;
+use outrider_proto::error_code::LAST_CLEAN_UNKNOWN;
 use outrider_proto::ids::PointId;
 use outrider_proto::role::Role;
 use outrider_proto::rpc;
+use outrider_proto::status::status;
 use outrider_reader::{CopyScope, ExternalCopy};
 use outrider_repository::OpenPoint;
 use outrider_storage::stopped::{StoppedNode, is_data_folder};
@@ -20,6 +22,7 @@ use outrider_terminal::CommandError;
 use super::recover::{address, search};
 use crate::external_copy::{TargetAccess, open_copy};
 use crate::warnings::announce_access;
+use crate::which::known_clean_point;
 
 /// Name in the certificate that such a command presents to storage nodes.
 const NAME: &str = "offline";
@@ -124,6 +127,22 @@ impl Fabric {
             Self::Nodes { found, .. } => Ok(found.list_points(vm, with_ways_back)?),
             Self::Copy { copy, .. } => Ok(api::list(&copy.list(vm).await?)),
         }
+    }
+
+    /// The id of a VM's last clean point. A copy knows it only while the VM has findings.
+    pub(super) fn last_clean(&self, vm: &str) -> Result<String, CommandError> {
+        let copy = match self {
+            Self::Nodes { found, .. } => return known_clean_point(found.last_clean(vm)?),
+            Self::Copy { copy, .. } => copy,
+        };
+
+        copy.last_clean(vm).map(|point| point.point_id).ok_or_else(|| {
+            let message = format!(
+                "the last clean recovery point of {vm:?} is unknown: no note beside its copies \
+                 names one. Choose one with --point; `outrider point list --from` lists them"
+            );
+            status(&LAST_CLEAN_UNKNOWN, message).into()
+        })
     }
 
     /// What a request means.

@@ -3,6 +3,8 @@
 /// Whether a VM can be restored to a recent enough state; the worst condition first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Condition {
+    /// The VM's present data has or follows an open finding, or a point that is marked suspect.
+    Infected,
     /// The last run failed, or no backup of the VM can be made.
     Failing,
     /// The VM has no recovery point.
@@ -84,7 +86,8 @@ impl Condition {
     }
 
     /// All conditions.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
+        Self::Infected,
         Self::Failing,
         Self::Never,
         Self::Damaged,
@@ -106,6 +109,7 @@ impl Condition {
     /// The name of the condition. It is stable, because scripts and metrics use it.
     pub const fn as_str(self) -> &'static str {
         match self {
+            Self::Infected => "infected",
             Self::Failing => "failing",
             Self::Never => "never-backed-up",
             Self::Damaged => "damaged",

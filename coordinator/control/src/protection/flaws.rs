@@ -9,6 +9,7 @@ use outrider_proto::shell::quote;
 use outrider_proto::source::WAL_SUFFIX;
 use outrider_proto::workload::{PointContent, WorkloadAction};
 use outrider_state::State;
+use outrider_state::findings::Infection;
 use outrider_state::inventory::guardians::KeyCustody;
 use outrider_state::points::Point;
 use outrider_state::points::test_restores::TestRestoreResult;
@@ -84,7 +85,8 @@ pub fn warnings(state: &State, point: &Point) -> Vec<String> {
             disk.id, disk.slot
         )
     });
-    let doubts = state.suspicion(point).into_iter().chain(change_warning(state, point));
+    let doubts = finding_warning(state, point).into_iter().chain(state.suspicion(point));
+    let doubts = doubts.chain(change_warning(state, point));
     doubts.chain(missing).chain(excluded).chain(failed).collect()
 }
 
@@ -92,7 +94,11 @@ pub fn warnings(state: &State, point: &Point) -> Vec<String> {
 pub fn doubts(state: &State, point: &Point) -> Vec<String> {
     let is_damaged = state.missing(&point.id) > 0;
     let is_unconfirmed = state.is_damage_unconfirmed(&point.id);
+    let infection = state.infection(point);
     let marks = [
+        ("infected", infection == Some(Infection::Infected)),
+        ("marked-suspect", infection == Some(Infection::Marked)),
+        ("follows-finding", matches!(infection, Some(Infection::Follows | Infection::Presumed))),
         ("may-be-encrypted", change_warning(state, point).is_some()),
         ("damaged", is_damaged && !is_unconfirmed),
         ("unreadable", is_damaged && is_unconfirmed),
@@ -102,6 +108,25 @@ pub fn doubts(state: &State, point: &Point) -> Vec<String> {
     ];
 
     marks.into_iter().filter(|(_, applies)| *applies).map(|(name, _)| name.to_owned()).collect()
+}
+
+/// For a point that has or follows an open finding, or a point that is marked suspect.
+pub fn finding_warning(state: &State, point: &Point) -> Option<String> {
+    let flaw = state.infection_cause(point)?.flaw;
+
+    Some(format!("This point {flaw}. --last-clean takes the last clean one."))
+}
+
+/// A VM whose present data is tainted. `alarm_rules::findings` raises the alarm.
+pub(super) fn infected(state: &State, key: &VmKey, name: &str) -> Option<Finding> {
+    let why = format!("has data that {}", state.infection_cause_of_disks(key)?.flaw);
+    let next = format!(
+        "see `outrider scan findings --vm {}`; restore the VM with --last-clean, dismiss a false \
+         finding, or mark a later point clean",
+        quote(name)
+    );
+
+    Some(Finding::new(Condition::Infected, why, Advice::from(next)))
 }
 
 /// For a point that was taken after an unusual change. It still counts as the latest one, because
@@ -118,8 +143,8 @@ pub fn change_warning(state: &State, point: &Point) -> Option<String> {
         });
     };
     Some(format!(
-        "This point follows an unusual change, and may hold encrypted files. The last one before \
-         it is of {}: choose it with --point {}, or restore with --before-change.",
+        "This point follows an unusual change, and may have encrypted or missing files. The last \
+         one before it is of {}: choose it with --point {}, or restore with --before-change.",
         moment(held.taken_ms),
         held.id
     ))

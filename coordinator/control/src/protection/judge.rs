@@ -134,6 +134,12 @@ impl<'s> ProtectionEvaluator<'s> {
             others.push(std::mem::replace(&mut first, worst));
         }
         others.extend(self.beside_successor(&subject, first.condition));
+        if first.condition.needs_backups()
+            && !matches!(first.condition, Condition::Gone | Condition::Off)
+            && let Some(infected) = flaws::infected(self.state, key, &vm.name)
+        {
+            others.insert(0, std::mem::replace(&mut first, infected));
+        }
         others.retain(|other| other.alarm.is_some());
         let Finding { condition, why, failure, next, alarm } = first;
         let (group, newest_ms) = (subject.group.map(|(id, _)| id), subject.newest_ms());

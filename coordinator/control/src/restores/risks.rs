@@ -28,6 +28,9 @@ impl Planner<'_> {
         }
         let request = &intent.spec.request;
 
+        let infection = self.inputs.state.infection_risk(&intent.point);
+        vm.findings.meet(infection, request.accept_infected);
+
         let repetition = self.earlier.discarded_work(intent);
         vm.findings.meet(repetition.map(|harm| Risk::new(harm, AGAIN)), request.again);
 

@@ -340,8 +340,25 @@ impl Subject<'_> {
                     Remedy::ClearChange { vm: self.named.clone(), expected: true }
                 ),
             ),
-            _ => return None,
+            _ => return self.infection(),
         })
+    }
+
+    /// A scan follows its backup, so the standby may have got a point before its finding was known.
+    fn infection(&self) -> Option<Problem> {
+        let Self { state, vm, standby, .. } = *self;
+        let on_standby = state.point_on_standby(standby);
+
+        let what = match on_standby.and_then(|point| state.infection_cause(point)) {
+            Some(cause) => format!("the standby's recovery point {}", cause.flaw),
+            None => {
+                let flaw = state.infection_cause_of_disks(vm)?.flaw;
+                format!("the standby is no longer updated, because the VM's data {flaw}")
+            }
+        };
+        let next = "see `outrider scan findings`; fail over with --last-clean, restore the VM and \
+                    back it up, or dismiss a false finding";
+        Some(("held", what, next.into()))
     }
 
     fn lag_problem(&self, lag_ms: u64) -> Option<Problem> {

@@ -8,7 +8,9 @@ use outrider_proto::standby::ACCEPT_LOSS;
 use outrider_state::State;
 use outrider_state::points::Point;
 use outrider_state::retention::moment;
+use outrider_state::standby::Operation;
 
+use super::warnings::started_point;
 use super::{disks, plan, sides};
 
 /// One risk with all harms, so that the operator accepts none unseen.
@@ -27,6 +29,20 @@ pub fn loss(state: &State, key: &VmKey, kind: Kind) -> Option<Risk> {
             ACCEPT_LOSS,
         )
     })
+}
+
+/// The risk that a failover starts an intruder's files at the other site.
+pub fn infection(state: &State, key: &VmKey, operation: &Operation) -> Option<Risk> {
+    let standby = &state.standbys.vms[key];
+
+    match operation.kind {
+        Kind::UnplannedFailover => state.infection_risk(started_point(state, standby, operation)?),
+        Kind::PlannedFailover => {
+            let subject = format!("the data of VM {:?}", standby.name);
+            state.infection_cause_of_disks(key)?.risk(&subject)
+        }
+        _ => None,
+    }
 }
 
 /// An exclusion, or a group that accepts incomplete points, is the operator's own choice.

@@ -94,6 +94,8 @@ fn flaw_of(state: &State, held: &Point, best: &Point) -> Option<String> {
 
     if is_discarded {
         Some(ROLLED_BACK.to_owned())
+    } else if let Some(cause) = state.infection_cause(held) {
+        Some(format!("the standby's recovery point {}", cause.flaw))
     } else if state.may_be_encrypted(held) {
         Some("the standby's recovery point may hold encrypted files".to_owned())
     } else {

@@ -36,6 +36,9 @@ pub fn warnings(state: &State, key: &VmKey, operation: &Operation) -> Vec<String
             warnings
                 .extend(choice.filter(|own| own.point.id == point.id).and_then(|own| own.note()));
             warnings.extend(state.change_before(point).map(unusual));
+            if let Some(cause) = state.infection_cause(point) {
+                warnings.push(format!("the standby's recovery point {}", cause.flaw));
+            }
             warnings.extend(
                 state
                     .suspicion(point)
@@ -117,7 +120,9 @@ fn newer_point_warning(state: &State, key: &VmKey, operation: &Operation) -> Opt
     }
 
     let is_better = |point: &&Point| {
-        state.is_ahead_of_standby(point, standby) && state.suspicion(point).is_none()
+        state.is_ahead_of_standby(point, standby)
+            && state.suspicion(point).is_none()
+            && !state.is_tainted(point)
     };
     let newer = state.latest(key).filter(is_better)?;
     Some(format!(

@@ -165,6 +165,7 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
         let change = unusual_change::UnusualChange { noticed_ms: 1, excess_bytes: 2, limit_bytes: 1, ..Default::default() };
         s.w.state.changes.unusual.insert(s.point, change);
     }),
+    ("a scan finds a tool", ScanFinding, |s| s.w.scan_finding(s.point, &["/tool"])),
     ("the files of a backup cannot be compared", ChangeUnchecked, |s| {
         let open = unusual_change::ChangeAssessment {
             history: Default::default(),
@@ -173,6 +174,9 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
         };
         s.w.state.changes.pending.insert(s.vm.clone(), (s.point, open));
         s.w.now += 2 * HOUR_MS;
+    }),
+    ("a group has lost the rules that it scans with", ScanFailing, |s| {
+        s.w.state.groups.values_mut().for_each(|group| group.scan_rules = vec!["tools".into()]);
     }),
     ("an old key file is put back", KeyFileOutdated, |s| {
         s.w.apply(Change::CreateKeys(Box::new(outrider_state::testing::keys())));

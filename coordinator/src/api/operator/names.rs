@@ -11,6 +11,7 @@ use outrider_proto::ids::{GroupId, JobId, PointId, VmKey, VmRole};
 use outrider_proto::letter_case::{self, AmbiguousName};
 use outrider_proto::shell::quote;
 use outrider_state::State;
+use outrider_state::findings::UnknownCleanPoint;
 use outrider_state::inventory::vms::{Vm, is_primary};
 use outrider_state::points::choice::PointDoubt;
 use outrider_state::points::{Point, order};
@@ -52,6 +53,10 @@ pub(crate) enum NameError {
     PointOfOtherVm { point: PointId, vm: String },
     #[error(transparent)]
     DoubtfulPoint(Box<PointDoubt>),
+    #[error(transparent)]
+    UnknownCleanPoint(Box<UnknownCleanPoint>),
+    #[error("name a VM for its last clean recovery point, or name a point, but not both")]
+    CleanPointWithId,
     #[error("no host {0:?} is known; list the hosts with `outrider host list`")]
     UnknownHost(String),
     #[error("{0}")]
@@ -61,6 +66,12 @@ pub(crate) enum NameError {
 impl From<PointDoubt> for NameError {
     fn from(doubt: PointDoubt) -> Self {
         Self::DoubtfulPoint(Box::new(doubt))
+    }
+}
+
+impl From<UnknownCleanPoint> for NameError {
+    fn from(unknown: UnknownCleanPoint) -> Self {
+        Self::UnknownCleanPoint(Box::new(unknown))
     }
 }
 
@@ -469,13 +480,18 @@ pub(super) fn begun_with<T: FromStr + ToString>(
     Ok(found.pop())
 }
 
-/// The id of a job, given by at least its first 8 characters.
+/// The id of a known job, given by at least its first 8 characters.
 pub(super) fn job(state: &State, text: &str) -> Result<Option<JobId>, NameError> {
-    begun(
-        "job",
-        text,
-        state.jobs.iter().map(|job| job.id).chain(state.job_log.storage_jobs().map(|job| job.id)),
-    )
+    let of_hosts = state.jobs.iter().map(|job| job.id);
+    let of_storage = state.job_log.storage_jobs().map(|job| job.id);
+    let scans = state.scans.all().map(|scan| scan.id);
+    let exists = |id: &JobId| {
+        state.jobs.get(*id).is_some()
+            || state.scans.get(*id).is_some()
+            || state.job_log.storage_job(*id).is_some()
+    };
+
+    Ok(begun("job", text, of_hosts.chain(of_storage).chain(scans))?.filter(exists))
 }
 
 /// The id of a point, also of a deleted one, given by at least its first 8 characters.
@@ -496,6 +512,23 @@ fn ids_begun_by(text: &str) -> Option<RangeInclusive<PointId>> {
     };
 
     (text.len() >= MIN_ID_PREFIX).then_some(padded(0)?..=padded(0xff)?)
+}
+
+/// Like [`point`], for a request that may ask for the VM's last clean point instead.
+pub(super) fn requested_point<'s>(
+    state: &'s State,
+    id: &str,
+    vm: &str,
+    last_clean: bool,
+) -> Result<&'s Point, NameError> {
+    if !last_clean {
+        return point(state, id, vm);
+    }
+    if !id.is_empty() || vm.is_empty() {
+        return Err(NameError::CleanPointWithId);
+    }
+
+    Ok(state.last_clean_point(&vm_to_restore(state, vm)?, u64::MAX)?.point)
 }
 
 /// A point by its id, or the one that the name of a VM means if the id is empty or "latest".

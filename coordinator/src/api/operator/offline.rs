@@ -8,6 +8,7 @@ use outrider_postgres::FetchAnswer;
 use outrider_proto::rpc;
 use tonic::Status;
 
+use super::findings::last_clean_answer;
 use super::names;
 use super::points::list::all_points;
 use super::points::read_access::{find, reply};
@@ -27,6 +28,14 @@ impl DiscoveredFabric {
         with_ways_back: bool,
     ) -> Result<Vec<api::RecoveryPoint>, Status> {
         all_points(&self.state, vm, with_ways_back)
+    }
+
+    /// The last clean point of a VM, by the findings in the state backup.
+    ///
+    /// # Errors
+    /// The VM is unknown.
+    pub fn last_clean(&self, vm: &str) -> Result<api::LastCleanAnswer, Status> {
+        last_clean_answer(&self.state, vm)
     }
 
     /// What a request means.

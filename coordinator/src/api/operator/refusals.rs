@@ -94,6 +94,8 @@ pub(super) fn named(error: NameError) -> Status {
             let detail = ErrorDetail { message, option, ..ErrorDetail::default() };
             return detailed(&error_code::RISK_NOT_ACCEPTED, detail);
         }
+        NameError::UnknownCleanPoint(_) => &error_code::LAST_CLEAN_UNKNOWN,
+        NameError::CleanPointWithId => &error_code::BAD_REQUEST,
         NameError::UnknownHost(_) => &error_code::UNKNOWN_HOST,
         NameError::Bad(_) => &error_code::BAD_NAME,
         NameError::PointOfOtherVm { .. } => return Status::invalid_argument(error.to_string()),

@@ -105,7 +105,8 @@ impl OperatorService {
         if !request.replace.is_empty() {
             visible.knows_id(&request.replace)?;
         }
-        let point_id = visible.point(&request.point_id, &request.vm)?.id.to_string();
+        let point = visible.requested_point(&request.point_id, &request.vm, request.last_clean)?;
+        let point_id = point.id.to_string();
 
         Ok(RestoreCall::One(api::RestoreRequest { point_id, ..request }, rollback))
     }
@@ -268,7 +269,8 @@ fn many_vms(
 ) -> Result<RestoreCall, Status> {
     check_boot_options(&request.options)?;
 
-    Ok(RestoreCall::Many(request, rollback))
+    let last_clean = request.last_clean || request.options.last_clean;
+    Ok(RestoreCall::Many(api::BulkRestoreRequest { last_clean, ..request }, rollback))
 }
 
 /// A check that was asked for must not be skipped silently.

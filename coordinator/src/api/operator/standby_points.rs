@@ -25,18 +25,31 @@ pub(super) fn chosen_point(
     let standby = &state.standbys.vms[original];
     let side = standby.active().unwrap_or(original);
 
+    // Among several VMs, one that nothing speaks against keeps its newest data.
+    let is_alone = request.vms.len() == 1 && request.group.is_empty();
+    let takes_clean_point = request.last_clean
+        && id.is_empty()
+        && (is_alone || request.before_unix_ms > 0 || state.needs_clean_point(side));
+
     let point = match (id, request.before_unix_ms) {
-        ("", 0) if request.operation != Kind::UnplannedFailover => return Ok(None),
-        ("", 0) => {
-            return start_point::by_default(state, live, original).map_err(|why| match why {
-                UndecidedStart::Doubt(doubt) => named(doubt.into()),
-                UndecidedStart::FlawedStandby(risk) => risk.into(),
-            });
+        (_, before_ms) if takes_clean_point && request.operation == Kind::UnplannedFailover => {
+            let before_ms = if before_ms == 0 { u64::MAX } else { before_ms };
+            let clean = state.last_clean_point(side, before_ms);
+            Some(clean.map_err(|unknown| named(unknown.into()))?.point)
+        }
+        ("", 0) if request.operation != Kind::UnplannedFailover && !request.last_clean => {
+            return Ok(None);
         }
         _ if request.operation != Kind::UnplannedFailover => {
             return Err(Status::invalid_argument(
                 "only an unplanned failover takes a recovery point",
             ));
+        }
+        ("", 0) => {
+            return start_point::by_default(state, live, original).map_err(|why| match why {
+                UndecidedStart::Doubt(doubt) => named(doubt.into()),
+                UndecidedStart::FlawedStandby(risk) => risk.into(),
+            });
         }
         ("", before_ms) => latest_before(state, original, before_ms)?,
         ("latest", _) => latest_before(state, original, u64::MAX)?,

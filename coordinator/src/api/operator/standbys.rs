@@ -373,7 +373,7 @@ fn operations(
             ..Operation::new(id, kind, point)
         };
         let point = chosen_point(state, live, &key, &wanted.point_id, request);
-        match point.and_then(|point| admitted(state, live, &key, new(point))) {
+        match point.and_then(|point| admitted(state, live, &key, new(point), request)) {
             Ok(operation) => operations.push((key, operation)),
             Err(refusal) if !request.partial && !kind.is_planned() => return Err(refusal),
             Err(refusal) => refusals.push((state.standbys.vms[&key].name.clone(), refusal)),
@@ -482,6 +482,7 @@ fn admitted(
     live: &LeaderFacts,
     key: &VmKey,
     mut operation: Operation,
+    request: &api::StandbyRequest,
 ) -> Result<Operation, Status> {
     let standby = &state.standbys.vms[key];
     if has_begun(standby, operation.id) {
@@ -501,6 +502,9 @@ fn admitted(
     }
     if let Some(risk) = risks::loss(state, key, operation.kind) {
         risk.unless(operation.options.accept_loss)?;
+    }
+    if let Some(risk) = risks::infection(state, key, &operation) {
+        risk.unless(request.accept_infected)?;
     }
     operation.log.warnings = warnings(state, key, &operation);
     Ok(operation)

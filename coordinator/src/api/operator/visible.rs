@@ -115,16 +115,16 @@ impl VisibleState {
     }
 
     pub fn job(&self, id: &str) -> Result<JobId, Status> {
-        let found = names::job(&self.state, id).map_err(named)?;
-        found
-            .filter(|id| {
-                self.state.jobs.get(*id).is_some() || self.state.job_log.storage_job(*id).is_some()
-            })
-            .ok_or_else(|| unknown_job(&id))
+        names::job(&self.state, id).map_err(named)?.ok_or_else(|| unknown_job(&id))
     }
 
     /// The point of this id, or else the newest undamaged one of the VM.
     pub fn point(&self, id: &str, vm: &str) -> Result<&Point, Status> {
-        names::point(&self.state, id, vm).map_err(named)
+        self.requested_point(id, vm, false)
+    }
+
+    /// The same, for a request that may ask for the VM's last clean point instead.
+    pub fn requested_point(&self, id: &str, vm: &str, last_clean: bool) -> Result<&Point, Status> {
+        names::requested_point(&self.state, id, vm, last_clean).map_err(named)
     }
 }

@@ -15,6 +15,13 @@ pub(crate) struct Args {
     /// The latest point of this VM (name or id)
     #[arg(long)]
     vm: Option<String>,
+    /// With --vm: its last clean recovery point, before the first open finding of a scan, a point
+    /// marked suspect or an unusual change
+    #[arg(long, conflicts_with = "point")]
+    last_clean: bool,
+    /// Restore the disk although its recovery point is infected or marked suspect
+    #[arg(long)]
+    accept_infected: bool,
     /// The disk: its id, its slot, or its number in the point, from 1
     #[arg(long)]
     disk: String,
@@ -41,6 +48,8 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let request = api::DiskRestoreRequest {
         point: args.point.unwrap_or_default(),
         vm: args.vm.unwrap_or_default(),
+        last_clean: args.last_clean,
+        accept_infected: args.accept_infected,
         disk: args.disk,
         attach_to: args.attach_to.unwrap_or_default(),
         to_host: args.to_host.unwrap_or_default(),

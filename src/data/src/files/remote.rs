@@ -46,6 +46,7 @@ impl Remote {
         let request = api::FileRestoreRequest {
             point: source.which.point.unwrap_or_default(),
             vm: source.which.vm.unwrap_or_default(),
+            last_clean: source.which.last_clean,
             paths: paths.iter().map(|path| text(path)).collect::<Result<_, _>>()?,
             disk: disk.unwrap_or(0).try_into()?,
             volume: source.volume.unwrap_or_default(),

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::Args as ClapArgs;
 use outrider_api as api;
 use outrider_client::Operator;
+use outrider_coordinator::INFECTED_COPY;
 use outrider_folder::{FolderRepository, OpenMode};
 use outrider_offsite::missing_mount;
 use outrider_proto::error_code::UNKNOWN_POINT;
@@ -150,11 +151,18 @@ fn present_description(point: api::RecoveryPoint) -> rpc::Point {
         commit_number: point.commit_number,
         taken_of: point.taken_of,
         lineage: point.lineage,
-        suspicion: point.suspicion,
+        suspicion: lasting_suspicion(point.suspicion, &point.finding_warning),
         change_warning: point.change_warning,
         verdict: Some(rpc::PointVerdict { restore_clears, ..rpc::PointVerdict::default() }),
         ..rpc::Point::default()
     }
+}
+
+/// A reader of the folder learns of a finding only through the suspicion.
+fn lasting_suspicion(suspicion: String, finding_warning: &str) -> String {
+    let is_only_tainted = suspicion.is_empty() && !finding_warning.is_empty();
+
+    if is_only_tainted { INFECTED_COPY.to_owned() } else { suspicion }
 }
 
 /// Refuses to begin a folder in the place of a disk that is not mounted.
@@ -178,8 +186,12 @@ async fn copy(
     id: &str,
     check: bool,
 ) -> Result<(rpc::Point, CopyStats), CommandError> {
-    let access = operator.read_access(id).await?;
+    let mut access = operator.read_access(id).await?;
     warn_of(access.point.as_ref().map(Into::into).as_ref());
+    if let Some(point) = &mut access.point {
+        point.suspicion = lasting_suspicion(point.suspicion.clone(), &point.finding_warning);
+    }
+
     let vm = model::vm_key("Point", access.point.as_ref().and_then(|point| point.vm.as_ref()))?;
     let history = operator.points(&vm.to_string()).await?;
     folder.refresh(&Vec::from_iter(history.into_iter().map(present_description)))?;

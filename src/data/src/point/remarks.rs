@@ -8,12 +8,26 @@ use crate::warnings::damage_label;
 
 /// The kind of the point, with the remarks that matter most.
 pub(super) fn remarks(kind: &str, point: &api::RecoveryPoint) -> String {
+    let has_doubt = |name: &str| point.doubts.iter().any(|doubt| doubt == name);
+
     let mut text = kind.to_owned();
     if !point.damage.is_empty() {
         text = format!("{}, {text}", damage_label(point).to_uppercase());
     }
     if !point.suspicion.is_empty() {
         text.insert_str(0, "SUSPECT, ");
+    }
+    if has_doubt("infected") {
+        text.insert_str(0, "INFECTED, ");
+    } else if has_doubt("marked-suspect") {
+        text.insert_str(0, "MARKED SUSPECT, ");
+    } else if has_doubt("follows-finding") {
+        text.push_str(", follows a finding");
+    } else if point.mark.is_some() {
+        text.push_str(", marked clean");
+    } else if let Some(scan) = point.scans.last() {
+        let is_complete = scan.unread_volumes == 0 && scan.unread_files == 0;
+        text.push_str(if is_complete { ", scanned" } else { ", scanned in part" });
     }
     if !point.hold.is_empty() {
         text.push_str(if point.hold_is_lock { ", locked" } else { ", held" });
@@ -32,7 +46,7 @@ pub(super) fn remarks(kind: &str, point: &api::RecoveryPoint) -> String {
     if point.unassessed {
         text.push_str(", not yet checked for unusual change");
     } else if !point.change_warning.is_empty() {
-        text.push_str(", may be encrypted");
+        text.push_str(", follows an unusual change");
     }
     if point.tracking_unproven {
         text.push_str(", tracking unproven");

@@ -80,6 +80,7 @@ fn print(point: &api::RecoveryPoint, replicas: &str) {
     if !point.change_warning.is_empty() {
         println!("warning     {}", point.change_warning);
     }
+    print_scans(point);
     if let Some(proof) = &point.proof {
         println!("tested      {}", proven(proof));
     }
@@ -102,6 +103,35 @@ fn print(point: &api::RecoveryPoint, replicas: &str) {
     for reason in &point.reasons {
         let what = if point.missing.contains(reason) { "missing" } else { "because" };
         println!("{what:<12}{reason}");
+    }
+}
+
+fn print_scans(point: &api::RecoveryPoint) {
+    if !point.finding_warning.is_empty() {
+        println!("warning     {}", point.finding_warning);
+    }
+    if let Some(api::PointMark { mark, by, reason, unix_ms }) = &point.mark {
+        let kind = if *mark == api::MarkKind::Clean { "clean" } else { "suspect" };
+        println!("marked      {kind}, {} by {by}: {reason}", output::ago(*unix_ms));
+    }
+
+    for scan in &point.scans {
+        let age = output::ago(scan.scanned_unix_ms);
+        println!(
+            "scanned     with {}, {age}: {} matches in {} files ({})",
+            scan.rules,
+            scan.matches,
+            scan.files,
+            bytes(scan.bytes)
+        );
+        for part in &scan.unread {
+            println!("unread      {}: {}", part.path, part.reason);
+        }
+
+        let unread_count = scan.unread_volumes + scan.unread_files;
+        if let unnamed @ 1.. = unread_count.saturating_sub(scan.unread.len() as u64) {
+            println!("unread      further files, folders or volumes: {unnamed}");
+        }
     }
 }
 

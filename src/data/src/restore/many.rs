@@ -91,6 +91,7 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         hosts: args.to_host,
         before_unix_ms: args.before.unwrap_or_default(),
         before_change: args.before_change,
+        last_clean: args.which.last_clean,
         test: args.test.is_some(),
         disks_only: args.test == Some(super::Check::Disks),
         will_confirm: mode.wait.wait && args.options.0.overwrite,

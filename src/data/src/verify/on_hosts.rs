@@ -69,7 +69,7 @@ pub(super) async fn test(args: Test, boot: bool, json: bool) -> Result<Vec<Findi
     let folder = args.folder.unwrap_or_default();
     let request = api::BulkRestoreRequest {
         options: api::RestoreRequest { folder, ..api::RestoreRequest::default() },
-        ..as_test(&PointArgs { point, vm: Vec::new(), group: None })
+        ..as_test(&PointArgs { point, ..PointArgs::default() })
     };
     let mut jobs = Vec::new();
     for planned in operator.call(api::restore_calls::start_bulk(), &request).await?.plan.restores {

@@ -43,6 +43,7 @@ pub(super) async fn newest(
     if ids.is_empty() {
         for planned in operator.choose_points(&request).await? {
             let newest = match planned.vm.as_str() {
+                _ if request.last_clean => planned.point,
                 "" => None,
                 vm => operator.last_point(vm).await?,
             };

@@ -29,6 +29,9 @@ pub(crate) struct RetrieveArgs {
     target: TargetName,
     #[command(flatten)]
     which: PointSelector,
+    /// With --vm: its last clean recovery point on the target instead
+    #[arg(long, conflicts_with = "point")]
+    last_clean: bool,
     /// Only estimate the requests and the egress
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
@@ -129,11 +132,13 @@ fn print(reply: &api::OffsitePointList, json: bool) {
 }
 
 pub(super) async fn retrieve(args: RetrieveArgs, json: bool) -> CommandResult {
-    let RetrieveArgs { target: TargetName { name, connection }, which, dry_run, wait } = args;
+    let RetrieveArgs { target, which, last_clean, dry_run, wait } = args;
+    let TargetName { name, connection } = target;
     let operator = connection.open()?;
     let request = api::RetrieveRequest {
         point_id: which.point.unwrap_or_default(),
         vm: which.vm.unwrap_or_default(),
+        last_clean,
         dry_run,
     };
     let reply = operator.call(api::target_calls::retrieve().of(&name), &request).await?;

@@ -114,6 +114,13 @@ pub(crate) struct FailoverArgs {
     /// First bring the standbys to the newest recovery points before this time: 2026-12-24T18:00, or 6h for six hours ago
     #[arg(long, value_name = "TIME", value_parser = past, conflicts_with = "planned")]
     before: Option<u64>,
+    /// First bring the standbys to their last clean recovery points. Of several VMs, those without an
+    /// open finding, a point marked suspect or an unusual change keep their newest data
+    #[arg(long, conflicts_with_all = ["planned", "point"])]
+    last_clean: bool,
+    /// Fail over although the data is infected or marked suspect
+    #[arg(long)]
+    accept_infected: bool,
     /// Start a standby even if it was changed outside Outrider, or if the original's cluster or last
     /// report says that it runs, and its own host cannot be asked. If no host of the original's site
     /// answers, a failover starts without this
@@ -209,6 +216,8 @@ impl FailoverArgs {
             request.force = self.force;
             request.partial = self.partial || self.unplanned;
             request.before_unix_ms = self.before.unwrap_or(0);
+            request.last_clean = self.last_clean;
+            request.accept_infected = self.accept_infected;
             for wanted in &mut request.vms {
                 wanted.point_id = self.point.clone().unwrap_or_default();
             }

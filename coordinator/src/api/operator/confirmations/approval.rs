@@ -13,6 +13,7 @@ use serde_json::json;
 use super::expiry::Expiry;
 use super::{FABRIC_CONFIRMATION, PreviewResult, decided, described};
 use crate::api::operator::OperatorService;
+use crate::api::operator::findings::decisions::concerned_vms;
 use crate::api::operator::targets::losses;
 use crate::api::refused;
 
@@ -63,6 +64,7 @@ impl OperatorService {
             Change::ClearUnusualChange { vm, .. } | Change::AcceptUnassessed { vm, .. } => {
                 vec![vm.clone()]
             }
+            Change::Findings(change) => concerned_vms(before, change).into_iter().collect(),
             Change::Offsite(offsite) => match &offsite.change {
                 TargetChange::DeleteCopies { points } => {
                     let target = before.offsite.targets.get(&offsite.target)?;

@@ -9,10 +9,10 @@ use outrider_state::points::sequence::PageRequest;
 use tonic::Status;
 
 use super::view::recovery_point;
-use crate::access::actor::scope;
-use crate::api::operator::OperatorService;
+use crate::access::actor::{may_list_files, scope};
 use crate::api::operator::names::{self, NameError};
 use crate::api::operator::refusals::named;
+use crate::api::operator::{OperatorService, findings};
 
 impl OperatorService {
     pub fn list_points(&self, query: &api::PointQuery) -> Result<api::PointPage, Status> {
@@ -50,7 +50,10 @@ impl OperatorService {
         let point = state.points.get(&names::point_id(&state, id).map_err(named)?);
         let point = point.ok_or_else(|| named(NameError::UnknownPoint(id.to_owned())))?;
 
-        Ok(api::PointAnswer { point: recovery_point(&state, point) })
+        let scans = findings::view::scan_results(&state, point, may_list_files());
+        Ok(api::PointAnswer {
+            point: api::RecoveryPoint { scans, ..recovery_point(&state, point) },
+        })
     }
 }
 

@@ -2,14 +2,16 @@
 
 use outrider_api as api;
 use outrider_control::protection::damage::harm;
-use outrider_control::protection::flaws::{change_warning, doubts};
+use outrider_control::protection::flaws::{change_warning, doubts, finding_warning};
 use outrider_control::wire;
+use outrider_proto::ids::VmKey;
 use outrider_proto::rpc;
 use outrider_state::State;
 use outrider_state::points::Point;
 use outrider_state::points::test_restores::{TestRestoreRecord, TestRestoreResult};
 use outrider_state::workloads::Lineage;
 
+use crate::api::operator::findings;
 use crate::api::operator::targets::view::copies_of;
 
 pub(crate) fn recovery_point(state: &State, point: &Point) -> api::RecoveryPoint {
@@ -18,6 +20,9 @@ pub(crate) fn recovery_point(state: &State, point: &Point) -> api::RecoveryPoint
     api::RecoveryPoint {
         remedies,
         doubts: doubts(state, point),
+        scans: findings::view::scan_results(state, point, false),
+        open_findings: state.findings_in(point).into_iter().filter(|own| own.is_open()).count(),
+        mark: state.mark_of(point).map(findings::view::mark),
         ..(&self::point(state, point)).into()
     }
 }
@@ -26,7 +31,7 @@ pub(crate) fn point(state: &State, point: &Point) -> rpc::Point {
     let (damage, api::Advice { text: remedy, .. }) = harm(state, point).unwrap_or_default();
     let last = state.test_restores.get(&point.vm).filter(|last| last.point == point.id);
     rpc::Point {
-        proof: last.map(proof),
+        proof: last.map(|last| proof(state, &point.vm, last)),
         verified: super::verification::of_point(state, point),
         copies: copies_of(state, point.id),
         missing_places: state.missing(&point.id),
@@ -34,6 +39,7 @@ pub(crate) fn point(state: &State, point: &Point) -> rpc::Point {
         verdict: Some(state.verdict(&point.id)).filter(|it| !it.is_empty()).map(Into::into),
         suspicion: state.suspicion(point).unwrap_or_default(),
         change_warning: change_warning(state, point).unwrap_or_default(),
+        finding_warning: finding_warning(state, point).unwrap_or_default(),
         unassessed: state.is_unassessed(point),
         way_back_of: point.way_back.map(|mark| mark.restore.to_string()).unwrap_or_default(),
         damage,
@@ -65,7 +71,7 @@ pub(crate) fn point(state: &State, point: &Point) -> rpc::Point {
     }
 }
 
-pub(crate) fn proof(proof: &TestRestoreRecord) -> rpc::Proof {
+pub(crate) fn proof(state: &State, vm: &VmKey, proof: &TestRestoreRecord) -> rpc::Proof {
     let (result, why) = match &proof.result {
         TestRestoreResult::Passed => ("proven", ""),
         TestRestoreResult::Failed(why) => ("failed", why.as_str()),
@@ -79,7 +85,7 @@ pub(crate) fn proof(proof: &TestRestoreRecord) -> rpc::Proof {
         began_unix_ms: proof.began_ms,
         ended_unix_ms: proof.ended_ms,
         disks_only: !proof.boot,
-        proven_unix_ms: proof.passed_ms.unwrap_or_default(),
+        proven_unix_ms: state.proven_test_ms(vm).unwrap_or_default(),
     }
 }
 

@@ -104,7 +104,8 @@ impl OperatorService {
 
 /// Replaces names by the ids of what the caller may see.
 fn bind_names(visible: &VisibleState, request: &mut api::DiskRestoreRequest) -> Result<(), Status> {
-    request.point = visible.point(&request.point, &request.vm)?.id.to_string();
+    let point = visible.requested_point(&request.point, &request.vm, request.last_clean)?;
+    request.point = point.id.to_string();
 
     if !request.attach_to.is_empty() {
         let target = names::vm(&visible.state, &request.attach_to).map_err(named)?;
@@ -117,6 +118,10 @@ fn bind_names(visible: &VisibleState, request: &mut api::DiskRestoreRequest) -> 
 
 fn resolve(state: &State, request: &api::DiskRestoreRequest) -> Result<DiskRequest, Status> {
     let point = names::point(state, &request.point, "").map_err(named)?;
+    if let Some(risk) = state.infection_risk(point) {
+        risk.unless(request.accept_infected)?;
+    }
+
     let disk_index = disk_index(point, &request.disk)?;
     let disk = &point.disks[disk_index];
 

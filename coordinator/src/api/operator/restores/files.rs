@@ -71,8 +71,9 @@ impl OperatorService {
         destination: FileDestination<'_>,
         request: api::FileRestoreRequest,
     ) -> Result<api::JobAnswer, Status> {
-        let point = self.visible_state().point(&request.point, &request.vm)?.id.to_string();
-        let request = api::FileRestoreRequest { point, ..request };
+        let visible = self.visible_state();
+        let point = visible.requested_point(&request.point, &request.vm, request.last_clean)?;
+        let request = api::FileRestoreRequest { point: point.id.to_string(), ..request };
 
         let job = self.read(|state| job(state, destination, request))?;
         Ok(api::JobAnswer { job: self.create(job).await? })

@@ -102,8 +102,14 @@ fn resolve_one(
     spec.replace = vm_to_replace(state, &request.replace, point, &spec)?;
 
     let choice = state.choose_point(&point.vm, u64::MAX).filter(|it| it.point.id == point.id);
-    let remarks = [(point.id, Vec::from_iter(choice.and_then(|choice| choice.note())))].into();
+    let mut notes = Vec::from_iter(choice.and_then(|choice| choice.note()));
+    if request.last_clean
+        && let Ok(clean) = state.last_clean_point(&point.vm, u64::MAX)
+    {
+        notes = clean.notes(state, true);
+    }
 
+    let remarks = [(point.id, notes)].into();
     let intents = vec![RestoreIntent::new(state, live, point, spec)];
     Ok(ResolvedRequest { intents, remarks, ..ResolvedRequest::default() })
 }

@@ -50,6 +50,7 @@ fn rollback_of_many(request: api::BulkRollbackRequest) -> Result<RestoreCall, St
         vms: api::BulkRestoreVm::list(&request.vms, &request.point_ids),
         before_unix_ms: request.before_unix_ms,
         before_change: request.before_change,
+        last_clean: request.last_clean,
         options: request.options.into_restore(),
         will_confirm: request.will_confirm,
         ..api::BulkRestoreRequest::default()

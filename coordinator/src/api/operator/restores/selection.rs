@@ -171,6 +171,12 @@ fn select_point<'s>(
 
     if selected.wanted.point_id.is_empty() {
         match names::vm_to_restore(state, &selected.wanted.vm) {
+            Ok(vm) if request.last_clean => {
+                let clean = state.last_clean_point(&vm, requested_time(request));
+                selected.remarks.extend(clean.iter().flat_map(|clean| clean.notes(state, true)));
+                selected.point = clean.map(|clean| clean.point).map_err(|why| why.to_string());
+                selected.vm = Some(vm);
+            }
             Ok(vm) => {
                 let mut limit_ms = requested_time(request);
                 if request.before_change
@@ -240,6 +246,8 @@ fn refusal(
     if could_go_back {
         let reason = format!("{doubt}; --before-change takes the point before each VM's change");
         (reason, Some("before_change"))
+    } else if matches!(doubt.reason, DoubtReason::Finding(_)) {
+        (doubt.to_string(), Some("last_clean"))
     } else {
         (doubt.to_string(), None)
     }

@@ -5,6 +5,7 @@ use outrider_control::restores::Selection;
 use outrider_proto::ids::VmKey;
 use outrider_proto::shell::quote;
 use outrider_state::State;
+use outrider_state::points::Point;
 use outrider_state::retention::moment;
 
 use super::selection::SelectedVm;
@@ -36,12 +37,47 @@ pub(super) fn reason(
                 )
             })
         }
+        None if request.last_clean => is_uninfected(state, request, selected, key).then(|| {
+            "its data has no open finding, no point marked suspect and no unusual change, so it is \
+             left as it is; to replace it all the same, name it alone, or add --before TIME"
+                .to_owned()
+        }),
         None => is_unaffected(state, request, selected, key).then(|| {
             "its data has no unusual change, so it is left as it is; to replace it all the same, \
              add --before TIME"
                 .to_owned()
         }),
     }
+}
+
+/// Whether the request replaces the VM with a point that it has neither named nor dated.
+fn replaces_by_rule(request: &api::BulkRestoreRequest, selected: &SelectedVm<'_>) -> bool {
+    request.options.overwrite && request.before_unix_ms == 0 && selected.wanted.point_id.is_empty()
+}
+
+/// Whether `--last-clean` would replace one of several VMs although nothing speaks against its data.
+fn is_uninfected(
+    state: &State,
+    request: &api::BulkRestoreRequest,
+    selected: &SelectedVm<'_>,
+    vm: &VmKey,
+) -> bool {
+    // It may have been restored by this very request, whose repetition has to check that.
+    let is_just_restored = || {
+        let source = state.ancestry_of_disks(vm).and_then(|disks| disks.parent);
+        let was_replaced = |point: &Point| {
+            state.is_rolled_back(vm, point)
+                && (state.is_tainted(point) || state.may_be_encrypted(point))
+        };
+
+        selected.point.as_ref().is_ok_and(|point| source == Some(point.id))
+            && state.points.of(vm).any(was_replaced)
+    };
+
+    replaces_by_rule(request, selected)
+        && selected.selection != Selection::Only
+        && !state.needs_clean_point(vm)
+        && !is_just_restored()
 }
 
 /// Whether `--before-change` would replace a VM that has no such change, or no longer has it.
@@ -51,9 +87,7 @@ fn is_unaffected(
     selected: &SelectedVm<'_>,
     vm: &VmKey,
 ) -> bool {
-    let replaces = request.options.overwrite;
-    let names_no_point = request.before_unix_ms == 0 && selected.wanted.point_id.is_empty();
-    if !(request.before_change && replaces && names_no_point) {
+    if !(request.before_change && replaces_by_rule(request, selected)) {
         return false;
     }
 

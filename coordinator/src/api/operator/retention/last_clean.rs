@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use outrider_proto::error_code;
+use outrider_proto::error_code::{ErrorCode, KEPT_FOR_FINDING, LAST_CLEAN_POINT};
 use outrider_proto::ids::{PointId, TargetId, VmKey};
 use outrider_proto::shell::quote;
 use outrider_proto::status::status;
@@ -20,6 +20,7 @@ const OPEN_CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 /// A deletion that the rule of the last clean point refuses.
 #[derive(Debug)]
 struct Objection {
+    code: &'static ErrorCode,
     message: String,
     /// Whether a check is running that may end it.
     may_end_soon: bool,
@@ -49,7 +50,7 @@ impl OperatorService {
         let deadline = Instant::now() + OPEN_CHECK_TIMEOUT;
         while let Some(objection) = find_objection(&self.read(State::clone)) {
             if !objection.may_end_soon || Instant::now() >= deadline {
-                return Err(status(&error_code::LAST_CLEAN_POINT, objection.message));
+                return Err(status(objection.code, objection.message));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -102,13 +103,23 @@ fn objection(
     reason: CleanReason,
 ) -> Objection {
     let name = state.vms.get(vm).map_or(former_name, |vm| vm.name.as_str());
+    if matches!(reason, CleanReason::Finding | CleanReason::UndatedFinding) {
+        let claim = if reason == CleanReason::Finding { "has" } else { "may have" };
+        let message = format!(
+            "{subject} stays: it {claim} the last clean data of VM {name:?}, which has an open \
+             finding or a point marked suspect. Once the VM's data is sound, end those with \
+             `outrider scan dismiss` and `outrider point mark --clear`"
+        );
+        return Objection { code: &KEPT_FOR_FINDING, message, may_end_soon: false };
+    }
+
     let clear = format!("`outrider vm clear-change {}`", quote(name));
     if reason == CleanReason::UnusualChange {
         let message = format!(
             "{subject} stays: it may have the last clean data before the unusual change of VM \
              {name:?}. Once the VM's data is sound, run {clear}"
         );
-        return Objection { message, may_end_soon: false };
+        return Objection { code: &LAST_CLEAN_POINT, message, may_end_soon: false };
     }
 
     let failure = state.assessment_failure(vm).and(state.unassessed_point(vm));
@@ -123,7 +134,7 @@ fn objection(
          clean point. {progress}, or open some of the VM's files. Once they are intact, if need be \
          after a restore, run {clear}"
     );
-    Objection { message, may_end_soon: failure.is_none() }
+    Objection { code: &LAST_CLEAN_POINT, message, may_end_soon: failure.is_none() }
 }
 
 #[cfg(test)]

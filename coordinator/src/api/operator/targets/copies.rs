@@ -96,6 +96,10 @@ impl OperatorService {
         let state = self.read(State::clone);
         let (point, copy) = match (request.point_id.as_str(), request.vm.as_str()) {
             ("", "") => return Err(invalid("name a recovery point or a VM")),
+            ("", vm) if request.last_clean => {
+                find(&target, &last_clean(&state, &target, vm)?.to_string())?
+            }
+            _ if request.last_clean => return Err(named(NameError::CleanPointWithId)),
             ("", vm) => {
                 let history = listing::of_vm(&state, &target, vm).points;
                 find(&target, &latest(&state, &target, &history, vm)?.point_id)?
@@ -208,6 +212,34 @@ fn find<'t>(target: &'t Target, text: &str) -> Result<(PointId, &'t OffsiteCopy)
     copy.ok_or_else(|| refusal(OffsiteRefusal::UnknownCopy(text.to_owned())))
 }
 
+/// The newest copy of a VM that is known to be clean.
+fn last_clean(state: &State, target: &Target, vm: &str) -> Result<PointId, Status> {
+    let listed = listing::of_vm(state, target, vm).points;
+    let keys =
+        BTreeSet::from_iter(listed.iter().filter_map(|point| point.vm.parse::<VmKey>().ok()));
+    if keys.len() > 1 {
+        let ids = keys.iter().map(ToString::to_string).collect();
+        return Err(named(NameError::Ambiguous { what: "VM", name: vm.to_owned(), ids }));
+    }
+
+    if let Some(key) = keys.first() {
+        let clean_copies = target.repositories.values().filter_map(|repository| {
+            let id = state.last_clean_copy(key, repository)?;
+            Some((repository.copies[&id].taken_ms, id))
+        });
+        if let Some((_, id)) = clean_copies.max() {
+            return Ok(id);
+        }
+        state.last_clean_point(key, u64::MAX).map_err(|unknown| named(unknown.into()))?;
+    }
+
+    let message = format!(
+        "the target has no copy of VM {vm:?} that is known to be clean; list its points with \
+         `outrider target points`"
+    );
+    Err(status(&error_code::LAST_CLEAN_UNKNOWN, message))
+}
+
 /// The newest of one VM's points that is intact and trusted; else intact; else any.
 /// Follows the rule of [`State::choose_point`], for copies whose points may be gone.
 fn latest<'p>(
@@ -241,6 +273,15 @@ fn latest<'p>(
         let copy = dated(point).zip(copy_of(point));
         copy.is_some_and(|(dated, copy)| state.may_copy_be_encrypted(&dated.id, copy))
     };
+
+    let is_continued = |point: &&api::OffsitePoint| rank(point).2;
+    if let Some(newest) = points.iter().rfind(is_continued).or(points.last())
+        && let Some((newest, copy)) = dated(newest).zip(copy_of(newest))
+        && state.is_copy_tainted(newest.id, copy)
+    {
+        let (vm_name, reason) = (vm.to_owned(), DoubtReason::noted_finding());
+        return Err(named(PointDoubt { vm_name, reason, newest, earlier: None }.into()));
+    }
 
     let latest = points.iter().max_by_key(rank);
     if let Some(newest) = latest.filter(|point| is_changed(point)).and_then(dated) {
