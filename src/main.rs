@@ -18,6 +18,10 @@ use outrider_terminal::CommandError;
 fn main() -> ExitCode {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     keep_freed_memory();
+    // Before any thread starts, so that all inherit its limits and its priority.
+    if std::env::args_os().nth(1).is_some_and(|word| word == outrider_scan::process::SUBCOMMAND) {
+        return outrider_scan::process::serve();
+    }
     outrider_terminal::set_classifier(report::classify);
     let line = outrider_cli_manage::connect::shared_last(std::env::args_os());
     let (cli, matches) = match cli::spellings::parse(&line) {

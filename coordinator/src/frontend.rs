@@ -1,6 +1,8 @@
 //! The seam for the console and the HTTP API. They are a crate above this one, so the program hands
 //! them to [`run`](crate::run).
 
+mod scanner;
+
 use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,6 +17,7 @@ use outrider_proto::rpc;
 use tokio::sync::{mpsc, oneshot};
 use tonic::service::Routes;
 
+pub use self::scanner::{PointScanner, ScanBaseline, ScannerFactory};
 use crate::config::Config;
 use crate::leader::Leader;
 
@@ -59,6 +62,11 @@ impl FrontendContext<'_> {
             .get_or_init(|| Arc::new(FileComparer { reader, compare }));
     }
 
+    /// Lets this coordinator check rules and scan points, whether it leads or not.
+    pub fn scan_with(&self, scanners: Arc<dyn ScannerFactory>) {
+        self.leader.scanners.get_or_init(|| scanners);
+    }
+
     /// Lets the leader read the disks of a VM's point for the guest in that VM.
     pub fn relay_with(&self, serve: Box<ServeRelay>) {
         self.leader.relays.reader.get_or_init(|| (self.identity.peer().name.clone(), serve));
@@ -86,9 +94,18 @@ pub enum RelayError {
 /// No: the disks were read, and have no files that can be compared. A failure to read is unknown.
 pub type ComparedFiles = Answer<rpc::FileChanges>;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ComparisonDepth {
+    /// Explains the new data of a backup.
+    Full,
+    /// Looks only for what leaves little new data.
+    Routine,
+}
+
 /// Compares the files of an earlier and a later point.
-pub type CompareFiles =
-    dyn Fn([rpc::ReadAccessReply; 2]) -> BoxFuture<'static, ComparedFiles> + Send + Sync;
+pub type CompareFiles = dyn Fn([rpc::ReadAccessReply; 2], ComparisonDepth) -> BoxFuture<'static, ComparedFiles>
+    + Send
+    + Sync;
 
 pub(crate) struct FileComparer {
     /// The name in the certificate with which it reads.

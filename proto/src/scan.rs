@@ -10,6 +10,9 @@ pub const MAX_LISTED_MATCHES: usize = 1000;
 /// The most unread volumes, directories and files that it lists.
 pub const MAX_LISTED_UNREAD: usize = 100;
 
+/// The most bytes of text in the files of one set of rules.
+pub const MAX_RULE_BYTES: usize = 16 << 20;
+
 /// One file of rules.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RuleFile {
@@ -65,6 +68,10 @@ pub struct UnreadPart {
     pub place: GuestPath,
     /// Why, as a clause.
     pub reason: String,
+    /// The scan of this file was begun and not finished, as after a timeout. The next point
+    /// inherits that while the file does not change.
+    #[serde(default)]
+    pub is_unfinished: bool,
 }
 
 /// How much of a recovery point was read.
@@ -83,6 +90,8 @@ pub struct Coverage {
     pub unread_volumes: u64,
     /// Files and directories.
     pub unread_files: u64,
+    /// Those among them whose scan was begun and not finished.
+    pub unfinished_files: u64,
 }
 
 /// What rules match in one recovery point. It is the baseline from which the next point is scanned.
@@ -94,8 +103,59 @@ pub struct PointScan {
     pub matches: Vec<FileMatch>,
     /// How many there are in all.
     pub match_count: u64,
+    /// The rules of the matches that are not listed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unlisted_rules: Vec<String>,
     /// Volumes first; at most [`MAX_LISTED_UNREAD`].
     pub unread: Vec<UnreadPart>,
     /// What was read.
     pub coverage: Coverage,
+}
+
+/// What a set of rules holds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RuleCounts {
+    /// YARA rules that can be named in a match, so not the private ones.
+    pub yara_rules: u64,
+    /// Different hashes.
+    pub hashes: u64,
+    /// Different names and paths.
+    pub names: u64,
+}
+
+/// How far the scan of one recovery point is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ScanProgress {
+    /// The files and alternate streams that were scanned so far.
+    pub files: u64,
+    /// Their size.
+    pub bytes: u64,
+}
+
+/// Why a set of rules is refused.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum RuleError {
+    #[error("{file}, line {line}: {reason}")]
+    Invalid { file: String, line: u64, reason: String },
+    #[error("the files hold no rule, hash or name; check that they are the right ones")]
+    Empty,
+    #[error("the rules cannot be compiled, because {reason}; use fewer or simpler rules")]
+    TooCostly { reason: String },
+}
+
+/// Why a scan has no result.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum ScanError {
+    /// A retry does not help.
+    #[error(transparent)]
+    Rules(#[from] RuleError),
+    /// Storage does not answer, or has lost data of the point or of its baseline.
+    #[error("the recovery point cannot be read: {0}")]
+    Storage(String),
+    /// The process does not start, or ends again and again.
+    #[error("the scanning process has failed: {0}")]
+    Process(String),
 }

@@ -65,17 +65,17 @@ impl BoundFrontend for BoundConsole {
         context: FrontendContext<'_>,
     ) -> Result<RunningFrontend, IdentityError> {
         let (files, identity) = (Arc::clone(&self.files), Arc::clone(context.identity));
-        context.compare_files_with(Box::new(move |points| {
-            files.compare(points.map(|reply| PointAccess {
-                reply: Arc::new(reply),
-                identity: Arc::clone(&identity),
-            }))
+        context.compare_files_with(Box::new(move |points, depth| {
+            let access =
+                |reply| PointAccess { reply: Arc::new(reply), identity: Arc::clone(&identity) };
+            files.compare(points.map(access), depth)
         }));
         let (files, identity) = (Arc::clone(&self.files), Arc::clone(context.identity));
         context.relay_with(Box::new(move |reply, reads| {
             let identity = Arc::clone(&identity);
             files.relay(PointAccess { reply: Arc::new(reply), identity }, reads)
         }));
+        context.scan_with(self.files.scanners(context.identity));
         let FrontendContext { identity, tasks, .. } = context;
         let [address, loopback] =
             [&self.listener, &self.loopback].map(|listener| listener.as_ref()?.local_addr().ok());

@@ -143,6 +143,11 @@ impl Identity {
         &self.dir
     }
 
+    /// The directory for renewed certificates that [`Self::load_with`] was given.
+    pub fn spare_dir(&self) -> Option<&Path> {
+        self.spare.as_deref()
+    }
+
     /// The CA's certificate.
     pub fn ca_cert(&self) -> &CertificateDer<'static> {
         &self.ca

@@ -85,6 +85,16 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "outrider-files",
         &["outrider-proto", "outrider-process", "outrider-repository", "outrider-disk"],
     ),
+    (
+        "outrider-scan",
+        &[
+            "outrider-disk",
+            "outrider-files",
+            "outrider-process",
+            "outrider-proto",
+            "outrider-repository",
+        ],
+    ),
     ("outrider-postgres", &["outrider-proto"]),
     ("outrider-wmi", &["outrider-disk"]),
     (
@@ -334,6 +344,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "outrider-process",
             "outrider-proto",
             "outrider-repository",
+            "outrider-scan",
         ],
     ),
     ("outrider-setup", &["outrider-proto", "outrider-process", "outrider-settings"]),
