@@ -1,10 +1,11 @@
 //! The interface that a backup reads any virtual disk through.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use uuid::Uuid;
 
-use crate::{DiskError, RangeSet};
+use crate::{ByteRange, DiskError, RangeSet};
 
 /// How a disk's blocks are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -88,6 +89,15 @@ impl DiskInfo {
     }
 }
 
+/// Where a disk takes some of its bytes from.
+#[derive(Clone, Copy)]
+pub struct Source<'a> {
+    /// A disk that knows more about its bytes than [`ReadDisk`] tells. Its makers know its type.
+    pub disk: &'a dyn Any,
+    /// The bytes on that disk.
+    pub range: ByteRange,
+}
+
 /// A virtual disk that many threads can read at once.
 pub trait ReadDisk: Send + Sync {
     /// The disk's properties.
@@ -108,6 +118,12 @@ pub trait ReadDisk: Send + Sync {
         std::time::Duration::ZERO
     }
 
+    /// The source of the first bytes of a range, through all disks that only pass them on, such as a
+    /// logical volume. `None` if it is not known.
+    fn source(&self, _range: ByteRange) -> Option<Source<'_>> {
+        None
+    }
+
     /// The guest-visible ranges that may hold data other than zeros, over the whole chain.
     ///
     /// # Errors
@@ -126,6 +142,10 @@ impl<D: ReadDisk + ?Sized> ReadDisk for Arc<D> {
 
     fn wait_before(&self, bytes: u64) -> std::time::Duration {
         (**self).wait_before(bytes)
+    }
+
+    fn source(&self, range: ByteRange) -> Option<Source<'_>> {
+        (**self).source(range)
     }
 
     fn allocated(&self) -> Result<RangeSet, DiskError> {

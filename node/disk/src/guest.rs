@@ -31,6 +31,7 @@ pub mod ext;
 pub mod fat;
 mod file_cache;
 pub mod file_system;
+mod layout;
 pub mod lvm;
 pub mod name;
 pub mod ntfs;
@@ -51,6 +52,7 @@ pub use error::GuestError;
 pub use file_system::{
     Entry, Extent, FileId, FileKind, FileSystem, FileSystemFacts, GuestTime, Stat, Stream,
 };
+pub use layout::{Description, Layout};
 pub use name::Name;
 pub use recognise::{Content, FileSystemKind};
 pub use security::SecurityDescriptor;

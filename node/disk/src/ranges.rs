@@ -4,10 +4,12 @@ mod bounded;
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 pub(crate) use bounded::BoundedRanges;
 
 /// The bytes from `start` up to, not including, `start + len`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ByteRange {
     /// First byte.
     pub start: u64,

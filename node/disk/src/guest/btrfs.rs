@@ -18,10 +18,10 @@ use super::file_cache::FileCache;
 use super::window::Window;
 use super::xattr::{ExtendedAttributes, field};
 use super::{
-    Entry, Extent, FileId, FileKind, FileSystem, FileSystemFacts, FileSystemKind, GuestError,
-    GuestTime, Name, Stat,
+    Description, Entry, Extent, FileId, FileKind, FileSystem, FileSystemFacts, FileSystemKind,
+    GuestError, GuestTime, Layout, Name, Stat,
 };
-use crate::RangeSet;
+use crate::{ByteRange, RangeSet, ReadDisk};
 
 const INODE_ITEM: u8 = 1;
 const INODE_REF: u8 = 12;
@@ -151,11 +151,44 @@ impl Btrfs {
         }
         Ok(())
     }
+
+    fn stat_of(&self, file: FileId, item: &[u8]) -> Result<Stat, GuestError> {
+        let (size, mode) = (u64_at(item, 16), u16_at(item, 52));
+        let time = |at| Some(GuestTime::utc(u64_at(item, at) as i64, u32_at(item, at + 8)));
+        let (kind, target) = match mode >> 12 {
+            0o10 => (FileKind::File, None),
+            0o04 => (FileKind::Directory, None),
+            0o12 => {
+                let mut target = vec![0; size.min(MAX_PATH_BYTES) as usize];
+                self.fill(file, 0, &mut target)?;
+                (FileKind::Symlink, Some(Name::from_bytes(target)))
+            }
+            _ => (FileKind::Other, None),
+        };
+        Ok(Stat {
+            kind,
+            size: if kind == FileKind::File { size } else { 0 },
+            modified: time(136),
+            created: time(148),
+            accessed: time(112),
+            mode: Some(mode & 0o7777),
+            owner: Some((u32_at(item, 44), u32_at(item, 48))),
+            attributes: None,
+            links: u32_at(item, 40),
+            target,
+            streams: Vec::new(),
+            unreadable: None,
+        })
+    }
 }
 
 impl FileSystem for Btrfs {
     fn facts(&self) -> &FileSystemFacts {
         &self.facts
+    }
+
+    fn disk(&self) -> &dyn ReadDisk {
+        &**self.trees.window.disk()
     }
 
     fn root(&self) -> FileId {
@@ -254,32 +287,24 @@ impl FileSystem for Btrfs {
     fn stat(&self, file: FileId) -> Result<Stat, GuestError> {
         let (subvolume, inode) = split(file);
         let (_, item) = self.required(self.tree_of(subvolume)?, (inode, INODE_ITEM))?;
-        let (size, mode) = (u64_at(&item, 16), u16_at(&item, 52));
-        let time = |at| Some(GuestTime::utc(u64_at(&item, at) as i64, u32_at(&item, at + 8)));
-        let (kind, target) = match mode >> 12 {
-            0o10 => (FileKind::File, None),
-            0o04 => (FileKind::Directory, None),
-            0o12 => {
-                let mut target = vec![0; size.min(MAX_PATH_BYTES) as usize];
-                self.fill(file, 0, &mut target)?;
-                (FileKind::Symlink, Some(Name::from_bytes(target)))
+        self.stat_of(file, &item)
+    }
+
+    fn describe(&self, file: FileId) -> Result<Description, GuestError> {
+        let (subvolume, inode) = split(file);
+        let (_, item) = self.required(self.tree_of(subvolume)?, (inode, INODE_ITEM))?;
+        let stat = self.stat_of(file, &item)?;
+        let size = stat.size;
+
+        Ok(Description::new(stat, u64_at(&item, 0), || {
+            let (mut recipe, mut stored, mut data) = (Vec::new(), Vec::new(), Vec::new());
+            for extent in self.content(file)?.iter().filter(|extent| extent.range.start < size) {
+                let ByteRange { start, len } = extent.range;
+                stored.extend(extent.describe(&self.trees, &mut recipe)?);
+                data.push(ByteRange::new(start, len.min(size - start)));
             }
-            _ => (FileKind::Other, None),
-        };
-        Ok(Stat {
-            kind,
-            size: if kind == FileKind::File { size } else { 0 },
-            modified: time(136),
-            created: time(148),
-            accessed: time(112),
-            mode: Some(mode & 0o7777),
-            owner: Some((u32_at(&item, 44), u32_at(&item, 48))),
-            attributes: None,
-            links: u32_at(&item, 40),
-            target,
-            streams: Vec::new(),
-            unreadable: None,
-        })
+            Ok(Layout::Encoded { recipe, stored, data })
+        }))
     }
 
     fn read(&self, file: FileId, offset: u64, buf: &mut [u8]) -> Result<usize, GuestError> {

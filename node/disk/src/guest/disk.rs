@@ -54,6 +54,8 @@ pub struct GuestDisk {
     pub volumes: Vec<Volume>,
     /// Irregularities of the table and its volumes that do not prevent their use, as sentences.
     pub doubts: Vec<String>,
+    /// Why it may hold data outside its volumes, as clauses.
+    pub losses: Vec<String>,
 }
 
 impl GuestDisk {
@@ -94,9 +96,12 @@ impl GuestDisk {
             });
         }
         if table.kind == TableKind::None {
+            if volumes.iter().any(|volume| volume.content == Content::Unknown) {
+                table.losses.push("it has no partition table and no known file system".into());
+            }
             volumes.retain(|v| !matches!(v.content, Content::Empty | Content::Unknown));
         }
-        Ok(Self { window, table: table.kind, volumes, doubts: table.doubts })
+        Ok(Self { window, table: table.kind, volumes, doubts: table.doubts, losses: table.losses })
     }
 
     /// Resets the metadata budget to its initial size. [`Limits`] apply to one operation, and a

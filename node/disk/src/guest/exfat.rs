@@ -14,8 +14,11 @@ use super::fat::table::Table;
 use super::file_cache::FileCache;
 use super::file_system::{FileSystemFacts, fill};
 use super::window::Window;
-use super::{Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, Name, Stat};
-use crate::{ByteRange, RangeSet};
+use super::{
+    Description, Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, Layout,
+    Name, Stat,
+};
+use crate::{ByteRange, RangeSet, ReadDisk};
 
 /// The root directory.
 const ROOT: FileId = FileId(0);
@@ -178,6 +181,10 @@ impl FileSystem for ExFat {
         &self.facts
     }
 
+    fn disk(&self) -> &dyn ReadDisk {
+        &**self.window.disk()
+    }
+
     fn root(&self) -> FileId {
         ROOT
     }
@@ -236,6 +243,20 @@ impl FileSystem for ExFat {
         stat.attributes = Some(set.attributes.into());
         [stat.created, stat.modified, stat.accessed] = set.times;
         Ok(stat)
+    }
+
+    fn describe(&self, file: FileId) -> Result<Description, GuestError> {
+        Ok(Description::new(self.stat(file)?, 0, || {
+            let set = self.set(file.0)?;
+            let pieces = self.pieces(file, &set)?;
+            Layout::plain(&self.window, pieces.iter().copied(), set.valid.min(set.len))
+        }))
+    }
+
+    /// The id is the place of the name, so it is the first cluster that stays.
+    fn identity(&self, file: FileId) -> Option<u64> {
+        let cluster = self.set(file.0).ok()?.first;
+        (cluster != 0).then_some(cluster.into())
     }
 
     fn read(&self, file: FileId, offset: u64, buf: &mut [u8]) -> Result<usize, GuestError> {

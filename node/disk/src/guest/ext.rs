@@ -30,12 +30,14 @@ use superblock::Superblock;
 pub(super) use superblock::checksum;
 
 use super::file_cache::FileCache;
-use super::file_system::{FileSystemFacts, fill, not_replayed};
+use super::file_system::{DeferBlock, FileSystemFacts, fill, not_replayed};
 use super::patched::PatchedDisk;
 use super::window::Window;
 use super::xattr::ExtendedAttributes;
-use super::{Entry, Extent, FileId, FileKind, FileSystem, GuestError, Name, Stat};
-use crate::{ByteRange, RangeSet};
+use super::{
+    Description, Entry, Extent, FileId, FileKind, FileSystem, GuestError, Layout, Name, Stat,
+};
+use crate::{ByteRange, RangeSet, ReadDisk};
 
 /// Maximum length of a symbolic link's target: PATH_MAX.
 const MAX_TARGET: u64 = 4096;
@@ -123,18 +125,19 @@ impl Ext {
             buf[len..].fill(0);
             return Ok(());
         }
-        let size = self.superblock.block;
         let runs = self.recent.get(FileId(inode.number), || self.runs(inode))?;
-        let pieces: Vec<(u64, u64, Option<u64>)> = runs
-            .iter()
-            .map(|r| {
-                let place = (!r.unwritten).then_some(r.physical * size);
-                (r.logical * size, r.count * size, place)
-            })
-            .collect();
-        fill(offset, buf, &pieces, |place, part| {
+        fill(offset, buf, &self.pieces(&runs), |place, part| {
             if structure { self.window.read(place, part) } else { self.window.content(place, part) }
         })
+    }
+
+    /// Offset, length and volume offset of each run. Unwritten runs are holes.
+    fn pieces(&self, runs: &[Run]) -> Vec<(u64, u64, Option<u64>)> {
+        let size = self.superblock.block;
+        let piece = |run: &Run| {
+            (run.logical * size, run.count * size, (!run.unwritten).then_some(run.physical * size))
+        };
+        runs.iter().map(piece).collect()
     }
 
     fn target(&self, inode: &Inode) -> Result<Option<Name>, GuestError> {
@@ -156,11 +159,34 @@ impl Ext {
         self.content(inode, 0, &mut target, true)?;
         Ok(Some(Name::from_bytes(target)))
     }
+
+    fn stat_of(&self, inode: &Inode) -> Result<Stat, GuestError> {
+        Ok(Stat {
+            kind: inode.file_kind(),
+            size: if inode.file_kind() == FileKind::File { inode.size } else { 0 },
+            modified: inode.time(0x10, 0x88),
+            created: inode.created(),
+            accessed: inode.time(0x08, 0x8c),
+            mode: Some(inode.mode & 0o7777),
+            owner: Some(inode.owner()),
+            attributes: None,
+            links: inode.links.into(),
+            target: self.target(inode)?,
+            streams: Vec::new(),
+            unreadable: inode
+                .is_encrypted()
+                .then(|| "it is encrypted (fscrypt) and the key is in the guest".to_owned()),
+        })
+    }
 }
 
 impl FileSystem for Ext {
     fn facts(&self) -> &FileSystemFacts {
         &self.facts
+    }
+
+    fn disk(&self) -> &dyn ReadDisk {
+        &**self.window.disk()
     }
 
     fn root(&self) -> FileId {
@@ -189,7 +215,27 @@ impl FileSystem for Ext {
         each: &mut dyn FnMut(Entry) -> Result<(), GuestError>,
     ) -> Result<(), GuestError> {
         let inode = self.inode(directory.0)?;
-        self.entries(&inode, each)
+        self.entries(&inode, each, None)
+    }
+
+    fn list_deferring(
+        &self,
+        directory: FileId,
+        each: &mut dyn FnMut(Entry) -> Result<(), GuestError>,
+        defer: &mut DeferBlock<'_>,
+    ) -> Result<(), GuestError> {
+        // Without types in the entries, their inodes have to be read with them.
+        let defer = self.superblock.has_file_types().then_some(defer);
+        self.entries(&self.inode(directory.0)?, each, defer)
+    }
+
+    fn list_block(
+        &self,
+        _directory: FileId,
+        block: Vec<u8>,
+        each: &mut dyn FnMut(Entry) -> Result<(), GuestError>,
+    ) -> Result<(), GuestError> {
+        self.parse(&block, each)
     }
 
     fn extended_attributes(&self, file: FileId) -> Result<ExtendedAttributes, GuestError> {
@@ -197,23 +243,17 @@ impl FileSystem for Ext {
     }
 
     fn stat(&self, file: FileId) -> Result<Stat, GuestError> {
+        self.stat_of(&self.inode(file.0)?)
+    }
+
+    fn describe(&self, file: FileId) -> Result<Description, GuestError> {
         let inode = self.inode(file.0)?;
-        Ok(Stat {
-            kind: inode.file_kind(),
-            size: if inode.file_kind() == FileKind::File { inode.size } else { 0 },
-            modified: inode.time(0x10, 0x88),
-            created: inode.created(),
-            accessed: inode.time(0x08, 0x8c),
-            mode: Some(inode.mode & 0o7777),
-            owner: Some(inode.owner()),
-            attributes: None,
-            links: inode.links.into(),
-            target: self.target(&inode)?,
-            streams: Vec::new(),
-            unreadable: inode
-                .is_encrypted()
-                .then(|| "it is encrypted (fscrypt) and the key is in the guest".to_owned()),
-        })
+        Ok(Description::new(self.stat_of(&inode)?, inode.generation.into(), || {
+            if inode.is_inline() {
+                return inline::content(&inode).map(Layout::Inline);
+            }
+            Layout::plain(&self.window, self.pieces(&self.runs(&inode)?), inode.size)
+        }))
     }
 
     fn read(&self, file: FileId, offset: u64, buf: &mut [u8]) -> Result<usize, GuestError> {

@@ -15,9 +15,10 @@ use super::file_cache::FileCache;
 use super::file_system::{FileSystemFacts, fill};
 use super::window::Window;
 use super::{
-    Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, GuestTime, Name, Stat,
+    Description, Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError,
+    GuestTime, Layout, Name, Stat,
 };
-use crate::ByteRange;
+use crate::{ByteRange, ReadDisk};
 
 /// The root directory.
 const ROOT: FileId = FileId(0);
@@ -162,6 +163,10 @@ impl FileSystem for Fat {
         &self.facts
     }
 
+    fn disk(&self) -> &dyn ReadDisk {
+        &**self.window.disk()
+    }
+
     fn root(&self) -> FileId {
         ROOT
     }
@@ -215,6 +220,20 @@ impl FileSystem for Fat {
         stat.created = time(u16_at(&entry, 16), u16_at(&entry, 14), u8_at(&entry, 13));
         stat.accessed = time(u16_at(&entry, 18), 0, 0);
         Ok(stat)
+    }
+
+    fn describe(&self, file: FileId) -> Result<Description, GuestError> {
+        let stat = self.stat(file)?;
+        let size = stat.size;
+        Ok(Description::new(stat, 0, || {
+            Layout::plain(&self.window, self.follow(&self.short(file)?)?, size)
+        }))
+    }
+
+    /// The id is the place of the name, so it is the first cluster that stays.
+    fn identity(&self, file: FileId) -> Option<u64> {
+        let cluster = first_cluster(&self.short(file).ok()?, self.facts.kind);
+        (cluster != 0).then_some(cluster.into())
     }
 
     fn read(&self, file: FileId, offset: u64, buf: &mut [u8]) -> Result<usize, GuestError> {

@@ -1,16 +1,18 @@
 //! The interface of all supported file systems.
 
+use serde::{Deserialize, Serialize};
+
 use super::xattr::ExtendedAttributes;
-use super::{FileSystemKind, GuestError, Name, SecurityDescriptor};
-use crate::{ByteRange, RangeSet};
+use super::{Description, FileSystemKind, GuestError, Name, SecurityDescriptor};
+use crate::{ByteRange, RangeSet, ReadDisk};
 
 /// Identifies a file or directory of one file system. Stable as long as the disk does not change;
 /// the number alone identifies the file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FileId(pub u64);
 
 /// A timestamp written by the guest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct GuestTime {
     /// Seconds since the Unix epoch.
     pub seconds: i64,
@@ -27,7 +29,7 @@ impl GuestTime {
 }
 
 /// The type of a directory entry or file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FileKind {
     /// A file with content.
     File,
@@ -64,7 +66,7 @@ pub struct Entry {
 }
 
 /// The properties of a file.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stat {
     /// What it is.
     pub kind: FileKind,
@@ -93,7 +95,7 @@ pub struct Stat {
 }
 
 /// An alternate data stream.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stream {
     /// Its name, without colons.
     pub name: Name,
@@ -102,7 +104,7 @@ pub struct Stream {
 }
 
 /// A contiguous part of a file's content on the disk.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extent {
     /// Its offset in the file, in bytes.
     pub file_offset: u64,
@@ -128,10 +130,16 @@ pub struct FileSystemFacts {
 /// Shorter free ranges are not reported, which bounds their number. In bytes.
 pub(super) const MIN_FREE_RANGE: u64 = 256 << 10;
 
+/// Takes a block of a directory that was not read, as a range of the file system's disk.
+pub type DeferBlock<'a> = dyn FnMut(ByteRange) -> Result<(), GuestError> + 'a;
+
 /// A readable file system. All calls may block on disk reads.
 pub trait FileSystem: Send + Sync {
     /// Its properties.
     fn facts(&self) -> &FileSystemFacts;
+
+    /// The disk that it reads, which may be a logical volume or have a replayed journal.
+    fn disk(&self) -> &dyn ReadDisk;
 
     /// The root directory.
     fn root(&self) -> FileId;
@@ -187,11 +195,54 @@ pub trait FileSystem: Send + Sync {
         each: &mut dyn FnMut(Entry) -> Result<(), GuestError>,
     ) -> Result<(), GuestError>;
 
+    /// As [`FileSystem::list`], but leaves blocks of names to the caller, who can then read those of
+    /// many directories in the order of the disk.
+    ///
+    /// # Errors
+    /// [`GuestError`]. An error from `each` or `defer` ends the listing.
+    fn list_deferring(
+        &self,
+        directory: FileId,
+        each: &mut dyn FnMut(Entry) -> Result<(), GuestError>,
+        _defer: &mut DeferBlock<'_>,
+    ) -> Result<(), GuestError> {
+        self.list(directory, each)
+    }
+
+    /// Passes the names in a deferred block. They depend only on its bytes.
+    ///
+    /// # Errors
+    /// [`GuestError`].
+    fn list_block(
+        &self,
+        _directory: FileId,
+        _block: Vec<u8>,
+        _each: &mut dyn FnMut(Entry) -> Result<(), GuestError>,
+    ) -> Result<(), GuestError> {
+        Err(GuestError::unsupported("a directory", "this file system defers no blocks"))
+    }
+
     /// The properties of a file.
     ///
     /// # Errors
     /// [`GuestError`].
     fn stat(&self, file: FileId) -> Result<Stat, GuestError>;
+
+    /// The properties of a file, and where its content and its streams lie.
+    ///
+    /// # Errors
+    /// As [`FileSystem::stat`]. A content that cannot be located is described as unreadable.
+    fn describe(&self, file: FileId) -> Result<Description, GuestError>;
+
+    /// Sorts files by the place of their properties on the disk, as far as their ids tell.
+    fn rank(&self, file: FileId) -> u64 {
+        file.0
+    }
+
+    /// What a file keeps when it is renamed or moved. A new file may get that of a deleted one.
+    fn identity(&self, file: FileId) -> Option<u64> {
+        Some(file.0)
+    }
 
     /// The file's owner and access control lists. `None` if the file system has none.
     ///
@@ -215,6 +266,15 @@ pub trait FileSystem: Send + Sync {
     /// # Errors
     /// [`GuestError`].
     fn read(&self, file: FileId, offset: u64, buf: &mut [u8]) -> Result<usize, GuestError>;
+
+    /// Like [`FileSystem::read`], but also for a stub whose content is kept elsewhere, as by Data
+    /// Deduplication. Of a stub it gives what was written to it since, and zeros for the rest.
+    ///
+    /// # Errors
+    /// [`GuestError`].
+    fn read_stub(&self, file: FileId, offset: u64, buf: &mut [u8]) -> Result<usize, GuestError> {
+        self.read(file, offset, buf)
+    }
 
     /// The parts of the content that may hold data other than zeros. The rest are holes.
     ///

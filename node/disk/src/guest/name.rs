@@ -2,10 +2,12 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 /// A name as the guest wrote it. Unix file systems store bytes. Windows file systems store 16-bit
 /// units, which are kept here as WTF-8: UTF-8 that also encodes lone surrogates, so that different
 /// names stay different.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Name(Vec<u8>);
 
 impl Name {
@@ -38,8 +40,12 @@ impl Name {
     /// Creates a name from little-endian 16-bit units.
     #[must_use]
     pub fn from_utf16le(bytes: &[u8]) -> Self {
-        let units: Vec<u16> =
-            bytes.as_chunks::<2>().0.iter().map(|b| u16::from_le_bytes(*b)).collect();
+        let units = bytes.as_chunks::<2>().0;
+        if units.iter().all(|[low, high]| low.is_ascii() && *high == 0) {
+            return Self(units.iter().map(|[low, _]| *low).collect());
+        }
+
+        let units: Vec<u16> = units.iter().map(|b| u16::from_le_bytes(*b)).collect();
         Self::from_utf16(&units)
     }
 

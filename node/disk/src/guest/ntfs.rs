@@ -47,23 +47,16 @@ use replay::Replay;
 use runs::Run;
 
 use super::file_cache::FileCache;
-use super::file_system::{FileSystemFacts, Stream, not_replayed};
+use super::file_system::{DeferBlock, FileSystemFacts, Stream, not_replayed};
 use super::window::Window;
 use super::{
-    Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, GuestTime, Name,
-    SecurityDescriptor, Stat,
+    Description, Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError,
+    GuestTime, Layout, Name, SecurityDescriptor, Stat,
 };
-use crate::{ByteRange, RangeSet};
+use crate::{ByteRange, RangeSet, ReadDisk};
 
 /// Record of the root directory.
 const ROOT: u64 = 5;
-/// Records with lower numbers are the file system's own files.
-const FIRST_USER: u64 = 16;
-
-/// Bits of FILE_ATTRIBUTE_*.
-mod attribute {
-    pub(super) const DIRECTORY: u32 = 0x1000_0000;
-}
 
 /// An NTFS volume.
 pub struct Ntfs {
@@ -153,6 +146,10 @@ impl FileSystem for Ntfs {
         &self.facts
     }
 
+    fn disk(&self) -> &dyn ReadDisk {
+        &**self.window.disk()
+    }
+
     fn root(&self) -> FileId {
         FileId(ROOT)
     }
@@ -170,61 +167,49 @@ impl FileSystem for Ntfs {
         directory: FileId,
         each: &mut dyn FnMut(Entry) -> Result<(), GuestError>,
     ) -> Result<(), GuestError> {
-        let file = self.opened(directory)?;
-        if !file.directory {
-            return Err(GuestError::damaged("a directory", "its record is not one of a directory"));
-        }
-        self.index(&file, &mut |name| {
-            let number = name.id & 0xffff_ffff_ffff;
-            // Skip short names that duplicate a long one, and the file system's own files.
-            if name.dos_only || number < FIRST_USER {
-                return Ok(());
-            }
-            let kind = if reparse::is_link(name.attributes, name.reparse_tag) {
-                FileKind::Symlink
-            } else if name.attributes & attribute::DIRECTORY != 0 {
-                FileKind::Directory
-            } else {
-                FileKind::File
-            };
-            each(Entry { name: name.name, id: FileId(name.id), kind })
-        })
+        self.index(&self.opened(directory)?, each, None)
+    }
+
+    fn list_deferring(
+        &self,
+        directory: FileId,
+        each: &mut dyn FnMut(Entry) -> Result<(), GuestError>,
+        defer: &mut DeferBlock<'_>,
+    ) -> Result<(), GuestError> {
+        self.index(&self.opened(directory)?, each, Some(defer))
+    }
+
+    fn list_block(
+        &self,
+        _directory: FileId,
+        block: Vec<u8>,
+        each: &mut dyn FnMut(Entry) -> Result<(), GuestError>,
+    ) -> Result<(), GuestError> {
+        index::names_in_node(block, each)
     }
 
     fn stat(&self, id: FileId) -> Result<Stat, GuestError> {
+        Ok(stat_of(&self.opened(id)?))
+    }
+
+    fn describe(&self, id: FileId) -> Result<Description, GuestError> {
         let file = self.opened(id)?;
-        let times = file.resident(kind::STANDARD_INFORMATION).unwrap_or_default();
-        let time = |at| time(super::bytes::u64_at(times, at));
-        let (kind, link) = match (&file.reparse, file.directory) {
-            (Some(Reparse::Link(to)), _) => (FileKind::Symlink, Some(to.clone())),
-            (_, true) => (FileKind::Directory, None),
-            (Some(Reparse::Special), false) => (FileKind::Other, None),
-            (_, false) => (FileKind::File, None),
-        };
-        let data = file.stream(&[]);
-        let attributes = super::bytes::u32_at(times, 32) | if file.directory { 0x10 } else { 0 };
-        let mut streams: Vec<Stream> = file
-            .streams()
-            .map(|a| Stream { name: Name::from_utf16(&a.name), size: a.size() })
-            .collect();
-        streams.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(Stat {
-            kind,
-            size: if kind == FileKind::File { data.map_or(0, record::Attribute::size) } else { 0 },
-            created: time(0),
-            modified: time(8),
-            accessed: time(24),
-            mode: None,
-            owner: None,
-            attributes: Some(attributes),
-            links: file.links.into(),
-            target: link,
-            streams,
-            unreadable: file
-                .why_unreadable()
-                .or_else(|| data.and_then(record::Attribute::why_unreadable))
-                .map(str::to_owned),
-        })
+        let locate = || file.stream(&[]).map_or(Ok(Layout::EMPTY), |data| self.layout(data));
+        let mut description = Description::new(stat_of(&file), file.sequence.into(), locate);
+        if description.stat.kind == FileKind::File && file.why_unreadable().is_some() {
+            description.stub = locate().ok();
+        }
+
+        let mut streams = Vec::from_iter(file.streams());
+        streams.sort_by_cached_key(|stream| Name::from_utf16(&stream.name));
+        description.streams.extend(streams.into_iter().map(|stream| {
+            self.layout(stream).unwrap_or_else(|error| Layout::Unreadable(error.to_string()))
+        }));
+        Ok(description)
+    }
+
+    fn rank(&self, id: FileId) -> u64 {
+        id.0.rotate_left(16)
     }
 
     fn security_descriptor(&self, id: FileId) -> Result<Option<SecurityDescriptor>, GuestError> {
@@ -239,25 +224,14 @@ impl FileSystem for Ntfs {
         }
     }
 
+    fn read_stub(&self, id: FileId, offset: u64, buf: &mut [u8]) -> Result<usize, GuestError> {
+        let file = self.recent.get(id, || self.opened(id))?;
+        file.stream(&[]).map_or(Ok(0), |data| self.read_content(data, offset, buf))
+    }
+
     fn data(&self, id: FileId) -> Result<RangeSet, GuestError> {
         let file = self.opened(id)?;
-        let Some(data) = self.content(&file)? else { return Ok(RangeSet::new()) };
-        let record::Body::NonResident(body) = &data.body else {
-            return Ok(RangeSet::single(0, data.size()));
-        };
-        let cluster = u64::from(self.boot.cluster);
-        // A compressed unit has clusters for only a part of its data, so treat the whole unit as
-        // data.
-        let unit = if data.is_compressed() { self.unit(body)? } else { cluster };
-        let written = body.initialized.min(body.size);
-        let runs = self.runs(body)?;
-        let there = runs.iter().filter(|run| run.lcn.is_some()).map(|run| {
-            let start = run.vcn.saturating_mul(cluster) / unit * unit;
-            let end = run.vcn.saturating_add(run.count).saturating_mul(cluster);
-            let end = end.checked_next_multiple_of(unit).unwrap_or(written).min(written);
-            ByteRange::new(start.min(end), end.saturating_sub(start))
-        });
-        Ok(there.filter(|range| range.len > 0).collect())
+        self.content(&file)?.map_or(Ok(RangeSet::new()), |data| self.written(data))
     }
 
     fn read_stream(
@@ -305,6 +279,41 @@ impl FileSystem for Ntfs {
             return no("is empty");
         }
         Ok(extents)
+    }
+}
+
+fn stat_of(file: &File) -> Stat {
+    let times = file.resident(kind::STANDARD_INFORMATION).unwrap_or_default();
+    let time = |at| time(super::bytes::u64_at(times, at));
+    let (kind, link) = match (&file.reparse, file.directory) {
+        (Some(Reparse::Link(to)), _) => (FileKind::Symlink, Some(to.clone())),
+        (_, true) => (FileKind::Directory, None),
+        (Some(Reparse::Special), false) => (FileKind::Other, None),
+        (_, false) => (FileKind::File, None),
+    };
+    let data = file.stream(&[]);
+    let attributes = super::bytes::u32_at(times, 32) | if file.directory { 0x10 } else { 0 };
+    let mut streams: Vec<Stream> = file
+        .streams()
+        .map(|a| Stream { name: Name::from_utf16(&a.name), size: a.size() })
+        .collect();
+    streams.sort_by(|a, b| a.name.cmp(&b.name));
+    Stat {
+        kind,
+        size: if kind == FileKind::File { data.map_or(0, record::Attribute::size) } else { 0 },
+        created: time(0),
+        modified: time(8),
+        accessed: time(24),
+        mode: None,
+        owner: None,
+        attributes: Some(attributes),
+        links: file.links.into(),
+        target: link,
+        streams,
+        unreadable: file
+            .why_unreadable()
+            .or_else(|| data.and_then(record::Attribute::why_unreadable))
+            .map(str::to_owned),
     }
 }
 

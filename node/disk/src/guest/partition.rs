@@ -53,6 +53,19 @@ pub struct Table {
     pub partitions: Vec<Partition>,
     /// Faults of the table that do not prevent its use, as sentences.
     pub doubts: Vec<String>,
+    /// Those of the doubts because of which partitions are missing.
+    pub losses: Vec<String>,
+}
+
+impl Table {
+    fn new(kind: TableKind) -> Self {
+        Self { kind, partitions: Vec::new(), doubts: Vec::new(), losses: Vec::new() }
+    }
+
+    fn note_loss(&mut self, doubt: String) {
+        self.losses.push(doubt.clone());
+        self.doubts.push(doubt);
+    }
 }
 
 /// Reads the table of a disk.
@@ -60,7 +73,7 @@ pub struct Table {
 /// # Errors
 /// [`GuestError`] if a table exists but cannot be used.
 pub(crate) fn read(disk: &Window) -> Result<Table, GuestError> {
-    let none = Table { kind: TableKind::None, partitions: Vec::new(), doubts: Vec::new() };
+    let none = Table::new(TableKind::None);
     if disk.len() < 512 {
         return Ok(none);
     }
@@ -95,6 +108,12 @@ impl PartitionType {
             Self::Mbr(id) => id == 0x82,
             Self::Gpt(id) => id == gpt::LINUX_SWAP,
         }
+    }
+
+    /// Whether Windows or a boot loader keeps this partition for itself, without a file system.
+    #[must_use]
+    pub fn is_reserved(self) -> bool {
+        matches!(self, Self::Gpt(gpt::MICROSOFT_RESERVED | gpt::BIOS_BOOT))
     }
 
     /// Whether this is part of a Windows dynamic disk, whose volumes the table does not describe.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::ext::checksum;
-use crate::{DiskError, DiskInfo, RangeSet, ReadDisk};
+use crate::{ByteRange, DiskError, DiskInfo, RangeSet, ReadDisk, Source};
 
 /// The location of a block's newer version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,9 +67,24 @@ impl ReadDisk for PatchedDisk {
         Ok(())
     }
 
+    fn source(&self, range: ByteRange) -> Option<Source<'_>> {
+        self.disk.source(unpatched_start(range, &self.patches, self.block)?)
+    }
+
     fn allocated(&self) -> Result<RangeSet, DiskError> {
         self.disk.allocated()
     }
+}
+
+/// The part of a range before the first replaced block. `None` if it begins with one.
+pub(crate) fn unpatched_start<T>(
+    range: ByteRange,
+    patches: &BTreeMap<u64, T>,
+    block_bytes: u64,
+) -> Option<ByteRange> {
+    let first = range.start.saturating_sub(block_bytes - 1);
+    let end = patches.range(first..range.end()).next().map_or(range.end(), |(start, _)| *start);
+    (end > range.start).then(|| ByteRange::new(range.start, end - range.start))
 }
 
 /// Copies the bytes that two overlapping ranges share: `buf` was read at `offset`, and `newer` belongs
@@ -79,4 +94,18 @@ pub(crate) fn overlay(buf: &mut [u8], offset: u64, newer: &[u8], start: u64) {
     let to = (offset + buf.len() as u64).min(start + newer.len() as u64);
     buf[(from - offset) as usize..(to - offset) as usize]
         .copy_from_slice(&newer[(from - start) as usize..(to - start) as usize]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_source_of_a_range_ends_at_the_first_replaced_block() {
+        let patches = BTreeMap::from([(1024, ()), (4096, ())]);
+        let len_from = |start| unpatched_start(ByteRange::new(start, 2000), &patches, 512);
+
+        let lengths = [0, 1023, 1024, 1535, 1536].map(|start| Some(len_from(start)?.len));
+        assert_eq!(lengths, [Some(1024), Some(1), None, None, Some(2000)]);
+    }
 }

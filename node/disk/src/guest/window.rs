@@ -39,7 +39,7 @@ struct Meter {
     limits: Limits,
     left: AtomicU64,
     end: Option<Instant>,
-    cache: Mutex<VecDeque<(u64, Arc<[u8]>)>>,
+    cache: Mutex<VecDeque<(u64, Arc<Vec<u8>>)>>,
 }
 
 /// A range of a disk.
@@ -84,6 +84,11 @@ impl Window {
     /// Converts an offset in this window to a disk offset.
     pub(crate) fn on_disk(&self, offset: u64) -> u64 {
         self.range.start.saturating_add(offset)
+    }
+
+    /// Converts a range in this window to one of the disk. Fails if it is not within the window.
+    pub(crate) fn range_on_disk(&self, offset: u64, len: u64) -> Result<ByteRange, GuestError> {
+        Ok(ByteRange::new(self.check(offset, len as usize)?, len))
     }
 
     pub(crate) fn logical_sector(&self) -> u32 {
@@ -172,16 +177,16 @@ impl Window {
         }
     }
 
-    fn block(&self, number: u64) -> Result<Arc<[u8]>, GuestError> {
+    fn block(&self, number: u64) -> Result<Arc<Vec<u8>>, GuestError> {
         let lock = || self.meter.cache.lock();
-        if let Some((_, bytes)) = lock().iter().find(|(n, _)| *n == number) {
+        if let Some((_, bytes)) = lock().iter().rfind(|(n, _)| *n == number) {
             return Ok(bytes.clone());
         }
         let start = number * BLOCK;
         let len = BLOCK.min(self.disk.info().size.saturating_sub(start));
         let mut bytes = vec![0; len as usize];
         self.disk.read_at(start, &mut bytes)?;
-        let bytes: Arc<[u8]> = bytes.into();
+        let bytes = Arc::new(bytes);
         let mut cache = lock();
         if cache.len() >= KEPT {
             cache.pop_front();

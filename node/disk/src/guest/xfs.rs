@@ -36,11 +36,14 @@ use superblock::Superblock;
 
 use super::bytes::{array, slice};
 use super::file_cache::FileCache;
-use super::file_system::{FileSystemFacts, fill, not_replayed};
+use super::file_system::{DeferBlock, FileSystemFacts, fill, not_replayed};
 use super::window::Window;
 use super::xattr::ExtendedAttributes;
-use super::{Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, Name, Stat};
-use crate::{ByteRange, RangeSet};
+use super::{
+    Description, Entry, Extent, FileId, FileKind, FileSystem, FileSystemKind, GuestError, Layout,
+    Name, Stat,
+};
+use crate::{ByteRange, RangeSet, ReadDisk};
 
 /// Maximum length of a symbolic link's target in bytes.
 const MAX_TARGET: u64 = 1024;
@@ -185,11 +188,35 @@ impl Xfs {
         };
         runs.iter().map(piece).collect()
     }
+
+    fn stat_of(&self, inode: &Inode) -> Result<Stat, GuestError> {
+        let kind = inode.kind();
+        Ok(Stat {
+            kind,
+            size: if kind == FileKind::File { inode.size } else { 0 },
+            modified: inode.time(40),
+            created: inode.created(),
+            accessed: inode.time(32),
+            mode: Some(inode.mode & 0o7777),
+            owner: Some(inode.owner),
+            attributes: None,
+            links: inode.links,
+            target: self.target(inode)?,
+            streams: Vec::new(),
+            unreadable: inode
+                .is_realtime()
+                .then(|| "it is on the volume's realtime device, which is not read".to_owned()),
+        })
+    }
 }
 
 impl FileSystem for Xfs {
     fn facts(&self) -> &FileSystemFacts {
         &self.facts
+    }
+
+    fn disk(&self) -> &dyn ReadDisk {
+        &**self.window.disk()
     }
 
     fn root(&self) -> FileId {
@@ -221,7 +248,27 @@ impl FileSystem for Xfs {
         each: &mut dyn FnMut(Entry) -> Result<(), GuestError>,
     ) -> Result<(), GuestError> {
         let inode = self.inode(directory.0)?;
-        self.entries(&inode, each)
+        self.entries(&inode, each, None)
+    }
+
+    fn list_deferring(
+        &self,
+        directory: FileId,
+        each: &mut dyn FnMut(Entry) -> Result<(), GuestError>,
+        defer: &mut DeferBlock<'_>,
+    ) -> Result<(), GuestError> {
+        // Without types in the entries, their inodes have to be read with them.
+        let defer = self.superblock.file_types.then_some(defer);
+        self.entries(&self.inode(directory.0)?, each, defer)
+    }
+
+    fn list_block(
+        &self,
+        directory: FileId,
+        block: Vec<u8>,
+        each: &mut dyn FnMut(Entry) -> Result<(), GuestError>,
+    ) -> Result<(), GuestError> {
+        self.block(directory.0, &Block { bytes: block, replayed: false }, each)
     }
 
     fn extended_attributes(&self, file: FileId) -> Result<ExtendedAttributes, GuestError> {
@@ -229,24 +276,14 @@ impl FileSystem for Xfs {
     }
 
     fn stat(&self, file: FileId) -> Result<Stat, GuestError> {
+        self.stat_of(&self.inode(file.0)?)
+    }
+
+    fn describe(&self, file: FileId) -> Result<Description, GuestError> {
         let inode = self.inode(file.0)?;
-        let kind = inode.kind();
-        Ok(Stat {
-            kind,
-            size: if kind == FileKind::File { inode.size } else { 0 },
-            modified: inode.time(40),
-            created: inode.created(),
-            accessed: inode.time(32),
-            mode: Some(inode.mode & 0o7777),
-            owner: Some(inode.owner),
-            attributes: None,
-            links: inode.links,
-            target: self.target(&inode)?,
-            streams: Vec::new(),
-            unreadable: inode
-                .is_realtime()
-                .then(|| "it is on the volume's realtime device, which is not read".to_owned()),
-        })
+        Ok(Description::new(self.stat_of(&inode)?, inode.generation().into(), || {
+            Layout::plain(&self.window, self.pieces(&self.extents(&inode)?), inode.size)
+        }))
     }
 
     fn read(&self, file: FileId, offset: u64, buf: &mut [u8]) -> Result<usize, GuestError> {

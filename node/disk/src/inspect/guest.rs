@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::block_file::ByteSource;
 use crate::guest::{FileId, FileKind, FileSystem, GuestDisk, GuestError, Limits, page_files};
-use crate::{RangeSet, RawDisk};
+use crate::{ByteRange, RangeSet, RawDisk};
 
 /// How many names of a directory are followed, and how deep.
 const NAMES: usize = 60;
@@ -49,9 +49,23 @@ fn descend(
         entries.push(entry);
         Ok(())
     });
+    let mut list_block = |block: ByteRange| {
+        let mut bytes = vec![0; block.len as usize];
+        fs.disk().read_at(block.start, &mut bytes)?;
+        fs.list_block(directory, bytes, &mut |_| Ok(()))?;
+        // One block reaches all code, and damaged runs may name any number of them.
+        Err(GuestError::Limit { what: "one block".to_owned() })
+    };
+    fs.list_deferring(directory, &mut |_| Ok(()), &mut list_block).ok();
+
     for entry in entries.iter().take(NAMES) {
         let _shown = entry.name.to_string();
         fs.stat(entry.id).ok();
+        fs.identity(entry.id);
+        if let Ok(description) = fs.describe(entry.id) {
+            description.content.data();
+            description.content.stored().for_each(|range| named.insert(range.start, range.len));
+        }
         let mut part = vec![0; PART];
         for offset in PLACES {
             fs.read(entry.id, offset, &mut part).ok();

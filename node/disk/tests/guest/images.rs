@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use outrider_disk::guest::{FileId, FileKind, FileSystem, GuestDisk, GuestError, Limits, path};
+use outrider_disk::guest::{
+    Entry, FileId, FileKind, FileSystem, GuestDisk, GuestError, Layout, Limits, path,
+};
 use outrider_disk::{DiskError, DiskInfo, RangeSet, RawDisk, ReadDisk};
 pub(crate) use outrider_prerequisites::have;
 use rand::rngs::StdRng;
@@ -73,6 +75,51 @@ pub(crate) fn content(fs: &dyn FileSystem, file: FileId) -> Result<Vec<u8>, Gues
     Ok(out)
 }
 
+/// Checks that the layout of a file leads to its content.
+fn assert_layout(fs: &dyn FileSystem, file: FileId, content: &[u8]) {
+    let description = fs.describe(file).expect("readable");
+    assert_eq!(description.stat, fs.stat(file).expect("readable"));
+
+    let mut found = vec![0; content.len()];
+    match &description.content {
+        Layout::Inline(bytes) => found.clone_from(bytes),
+        Layout::Plain(extents) => {
+            for extent in extents {
+                let part = &mut found[extent.file_offset as usize..][..extent.disk.len as usize];
+                fs.disk().read_at(extent.disk.start, part).expect("on the disk");
+            }
+        }
+        Layout::Encoded { data, .. } => {
+            for range in data.iter().map(|range| range.start as usize..range.end() as usize) {
+                found[range.clone()].copy_from_slice(&content[range]);
+            }
+        }
+        Layout::Unreadable(reason) => panic!("{reason}"),
+    }
+    assert!(found == content, "{:?} gives other bytes", description.content);
+}
+
+/// The entries of a directory, with its blocks read apart, sorted by name.
+fn listed_by_blocks(fs: &dyn FileSystem, directory: FileId) -> Result<Vec<Entry>, GuestError> {
+    let (mut entries, mut blocks) = (Vec::new(), Vec::new());
+    let mut each = |entry| {
+        entries.push(entry);
+        Ok(())
+    };
+    fs.list_deferring(directory, &mut each, &mut |block| {
+        blocks.push(block);
+        Ok(())
+    })?;
+
+    for block in blocks {
+        let mut bytes = vec![0; block.len as usize];
+        fs.disk().read_at(block.start, &mut bytes)?;
+        fs.list_block(directory, bytes, &mut each)?;
+    }
+    entries.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(entries)
+}
+
 /// The content of a tree: path -> file content, link target or nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Node {
@@ -96,7 +143,9 @@ fn walk(
     prefix: Vec<u8>,
     out: &mut Tree,
 ) -> Result<(), GuestError> {
-    for entry in path::sorted(fs, directory)? {
+    let entries = path::sorted(fs, directory)?;
+    assert_eq!(listed_by_blocks(fs, directory)?, entries);
+    for entry in entries {
         let mut path = prefix.clone();
         path.push(b'/');
         path.extend_from_slice(entry.name.as_bytes());
@@ -105,7 +154,11 @@ fn walk(
                 walk(fs, entry.id, path.clone(), out)?;
                 Node::Directory
             }
-            FileKind::File => Node::File(content(fs, entry.id)?),
+            FileKind::File => {
+                let bytes = content(fs, entry.id)?;
+                assert_layout(fs, entry.id, &bytes);
+                Node::File(bytes)
+            }
             FileKind::Symlink => {
                 let target = fs.stat(entry.id)?.target;
                 Node::Link(target.map(|t| t.as_bytes().to_vec()).unwrap_or_default())

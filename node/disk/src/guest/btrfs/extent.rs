@@ -4,6 +4,7 @@ use std::io::Read;
 
 use super::damaged;
 use super::data::DataReader;
+use super::tree::Trees;
 use crate::ByteRange;
 use crate::guest::GuestError;
 use crate::guest::bytes::{slice, u8_at, u32_at, u64_at};
@@ -32,6 +33,34 @@ impl FileExtent {
         };
         start.checked_add(len).ok_or_else(|| damaged("an extent is too long"))?;
         Ok(Some(Self { range: ByteRange::new(start, len), item: item.to_vec() }))
+    }
+
+    /// Appends to `recipe` how it is decoded, and returns its stored bytes unless they are inline.
+    pub(super) fn describe(
+        &self,
+        trees: &Trees,
+        recipe: &mut Vec<u8>,
+    ) -> Result<Option<ByteRange>, GuestError> {
+        let item = &self.item[..];
+        let encoding = u32_at(item, 16);
+        if !matches!(encoding, 0 | 1 | 3) {
+            return Err(unknown_encoding());
+        }
+
+        recipe.extend(self.range.start.to_le_bytes());
+        recipe.extend(item.len().to_le_bytes());
+        recipe.extend(item);
+        if u8_at(item, 20) == INLINE {
+            return Ok(None);
+        }
+
+        let (address, len) = if encoding == 0 {
+            (u64_at(item, 21).saturating_add(u64_at(item, 37)), self.range.len)
+        } else {
+            (u64_at(item, 21), u64_at(item, 29).min(MAX_COMPRESSED_BYTES))
+        };
+        let [place, _] = trees.places(address, len)?;
+        trees.window.range_on_disk(place, len).map(Some)
     }
 
     /// `offset` counts from the start of the extent.
@@ -65,10 +94,7 @@ impl FileExtent {
             0 => Box::new(stored),
             1 => Box::new(flate2::bufread::ZlibDecoder::new(stored)),
             3 => Box::new(zstd::Decoder::with_buffer(stored).map_err(corrupt)?.single_frame()),
-            _ => {
-                let why = "only zlib and zstd are decompressed; export the volume, and mount it";
-                return Err(GuestError::unsupported("the content of this file", why));
-            }
+            _ => return Err(unknown_encoding()),
         };
         let (len, mut plain) = (u64_at(item, 8).min(MAX_COMPRESSED_BYTES), Vec::new());
         decoder.take(len).read_to_end(&mut plain).map_err(corrupt)?;
@@ -78,4 +104,9 @@ impl FileExtent {
         buf.copy_from_slice(part.ok_or_else(|| damaged("an extent is cut off"))?);
         Ok(())
     }
+}
+
+fn unknown_encoding() -> GuestError {
+    let why = "only zlib and zstd are decompressed; export the volume, and mount it";
+    GuestError::unsupported("the content of this file", why)
 }

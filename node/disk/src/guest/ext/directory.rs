@@ -2,6 +2,7 @@
 //! one unused entry, so all blocks can be read in order.
 
 use super::super::bytes::{slice, u8_at, u16_at, u32_at};
+use super::super::file_system::DeferBlock;
 use super::super::{Entry, FileId, FileKind, GuestError, Name};
 use super::inode::Inode;
 use super::{Ext, inline};
@@ -11,6 +12,7 @@ impl Ext {
         &self,
         inode: &Inode,
         each: &mut dyn FnMut(Entry) -> Result<(), GuestError>,
+        mut defer: Option<&mut DeferBlock<'_>>,
     ) -> Result<(), GuestError> {
         if inode.file_kind() != FileKind::Directory {
             return Err(GuestError::damaged(
@@ -38,8 +40,15 @@ impl Ext {
                 if (run.logical + i) * size >= inode.size {
                     return Ok(());
                 }
-                if !run.unwritten {
-                    self.window.read((run.physical + i) * size, &mut block)?;
+                if run.unwritten {
+                    break;
+                }
+
+                let place = (run.physical + i) * size;
+                if let Some(defer) = &mut defer {
+                    defer(self.window.range_on_disk(place, size)?)?;
+                } else {
+                    self.window.read(place, &mut block)?;
                     self.parse(&block, each)?;
                 }
             }
@@ -47,7 +56,7 @@ impl Ext {
         Ok(())
     }
 
-    fn parse(
+    pub(super) fn parse(
         &self,
         block: &[u8],
         each: &mut dyn FnMut(Entry) -> Result<(), GuestError>,

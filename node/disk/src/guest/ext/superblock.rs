@@ -8,6 +8,7 @@ use super::super::{FileSystemKind, GuestError};
 
 /// Features that affect how the file system must be read.
 pub(super) mod incompat {
+    pub(in super::super) const FILE_TYPES: u32 = 0x2;
     pub(in super::super) const RECOVER: u32 = 0x4;
     pub(in super::super) const META_BG: u32 = 0x10;
     pub(in super::super) const EXTENTS: u32 = 0x40;
@@ -167,6 +168,11 @@ impl Superblock {
 
     pub(super) fn needs_replay(&self) -> bool {
         self.incompat & incompat::RECOVER != 0
+    }
+
+    /// Whether directory entries have the types of their files.
+    pub(super) fn has_file_types(&self) -> bool {
+        self.incompat & incompat::FILE_TYPES != 0
     }
 
     pub(super) fn errors(&self) -> Option<&'static str> {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::disk::check_bounds;
-use crate::{DiskError, DiskInfo, RangeSet, ReadDisk};
+use crate::{ByteRange, DiskError, DiskInfo, RangeSet, ReadDisk, Source};
 
 /// A piece of a volume, spread over its stripes in turns. The pieces are contiguous.
 pub(super) struct Piece {
@@ -31,15 +31,22 @@ impl Piece {
         self.offset + self.len
     }
 
+    /// The stripe that has an offset within the piece, and the rest of its turn on its disk.
+    fn locate(&self, offset: u64) -> (&Stripe, ByteRange) {
+        let width = self.stripes.len() as u64;
+        let (turn, within) = (offset / self.stripe_size, offset % self.stripe_size);
+        let stripe = &self.stripes[(turn % width) as usize];
+        let start = stripe.start + turn / width * self.stripe_size + within;
+        (stripe, ByteRange::new(start, self.stripe_size - within))
+    }
+
     /// Reads from an offset within the piece.
     fn read_at(&self, mut offset: u64, mut buf: &mut [u8]) -> Result<(), DiskError> {
-        let width = self.stripes.len() as u64;
         while !buf.is_empty() {
-            let (turn, within) = (offset / self.stripe_size, offset % self.stripe_size);
-            let len = (self.stripe_size - within).min(buf.len() as u64);
+            let (stripe, turn) = self.locate(offset);
+            let len = turn.len.min(buf.len() as u64);
             let (part, rest) = buf.split_at_mut(len as usize);
-            let stripe = &self.stripes[(turn % width) as usize];
-            stripe.source.read_at(stripe.start + turn / width * self.stripe_size + within, part)?;
+            stripe.source.read_at(turn.start, part)?;
             (offset, buf) = (offset + len, rest);
         }
         Ok(())
@@ -76,6 +83,14 @@ impl ReadDisk for MappedDisk {
             piece.read_at(from - piece.offset, part)?;
         }
         Ok(())
+    }
+
+    fn source(&self, range: ByteRange) -> Option<Source<'_>> {
+        let index = self.pieces.partition_point(|piece| piece.end() <= range.start);
+        let piece = self.pieces.get(index)?;
+        let (stripe, turn) = piece.locate(range.start.checked_sub(piece.offset)?);
+        let len = range.len.min(turn.len).min(piece.end() - range.start);
+        stripe.source.source(ByteRange::new(turn.start, len))
     }
 
     fn allocated(&self) -> Result<RangeSet, DiskError> {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use super::super::GuestError;
 use super::super::bytes::{u16_at, u32_at, u64_at};
-use super::super::patched::overlay;
+use super::super::patched::{overlay, unpatched_start};
 use super::Ntfs;
 use super::log::damaged;
 use super::operations::{Action, Target, op, put};
 use super::record::{SECTOR, fix_up, protect};
 use super::recovery::{Change, History};
-use crate::{DiskError, DiskInfo, RangeSet, ReadDisk};
+use crate::{ByteRange, DiskError, DiskInfo, RangeSet, ReadDisk, Source};
 
 #[cfg(all(test, unix))]
 mod tests;
@@ -188,6 +188,10 @@ impl ReadDisk for ReplayedDisk {
             overlay(buf, offset, bytes, *start);
         }
         Ok(())
+    }
+
+    fn source(&self, range: ByteRange) -> Option<Source<'_>> {
+        self.disk.source(unpatched_start(range, &self.sectors, SECTOR as u64)?)
     }
 
     fn allocated(&self) -> Result<RangeSet, DiskError> {

@@ -66,13 +66,14 @@ impl Ntfs {
 
     fn descriptor_index(&self, secure: &File) -> Result<DescriptorIndex, GuestError> {
         let mut index = DescriptorIndex::new();
-        self.index_entries(secure, &utf16("$SII"), "$Secure", &mut |entry| {
+        let mut each = |entry: &[u8]| {
             let value = slice(entry, u16_at(entry, 0).into(), ENTRY_HEADER_LEN)
                 .filter(|_| index.len() < MAX_DESCRIPTORS)
                 .ok_or_else(|| GuestError::damaged("$Secure", "its index is invalid"))?;
             index.insert(u32_at(value, 4), (u64_at(value, 8), u32_at(value, 16)));
             Ok(())
-        })?;
+        };
+        self.index_entries(secure, &utf16("$SII"), "$Secure", &mut each, None)?;
         Ok(index)
     }
 }

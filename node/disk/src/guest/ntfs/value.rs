@@ -1,11 +1,12 @@
 //! Reads the bytes of an attribute.
 
-use super::super::GuestError;
 use super::super::file_system::fill;
+use super::super::{GuestError, Layout};
 use super::Ntfs;
 use super::compress::decompress;
 use super::record::{Attribute, Body, NonResident};
 use super::runs::Run;
+use crate::{ByteRange, RangeSet};
 
 impl Ntfs {
     /// Reads a complete value of at most `limit` bytes. For the file system's own structures.
@@ -54,6 +55,60 @@ impl Ntfs {
         Ok(len)
     }
 
+    /// The parts of a content that may hold data other than zeros.
+    pub(super) fn written(&self, data: &Attribute) -> Result<RangeSet, GuestError> {
+        let Body::NonResident(body) = &data.body else {
+            return Ok(RangeSet::single(0, data.size()));
+        };
+        let cluster = u64::from(self.boot.cluster);
+        // A compressed unit has clusters for only a part of its data, so treat the whole unit as
+        // data.
+        let unit = if data.is_compressed() { self.unit(body)? } else { cluster };
+        let written = body.initialized.min(body.size);
+        let runs = self.runs(body)?;
+        let there = runs.iter().filter(|run| run.lcn.is_some()).map(|run| {
+            let start = run.vcn.saturating_mul(cluster) / unit * unit;
+            let end = run.vcn.saturating_add(run.count).saturating_mul(cluster);
+            let end = end.checked_next_multiple_of(unit).unwrap_or(written).min(written);
+            ByteRange::new(start.min(end), end.saturating_sub(start))
+        });
+        Ok(there.filter(|range| range.len > 0).collect())
+    }
+
+    /// Where a content lies.
+    pub(super) fn layout(&self, data: &Attribute) -> Result<Layout, GuestError> {
+        if let Some(reason) = data.why_unreadable() {
+            return Ok(Layout::Unreadable(reason.to_owned()));
+        }
+        let body = match &data.body {
+            Body::Resident(value) => return Ok(Layout::Inline(value.clone())),
+            Body::NonResident(body) => body,
+        };
+
+        let runs = self.runs(body)?;
+        let pieces = self.pieces(&runs);
+        if !data.is_compressed() {
+            return Layout::plain(&self.window, pieces, body.initialized.min(body.size));
+        }
+
+        let mut recipe = Vec::from([self.unit(body)?, body.initialized].map(u64::to_le_bytes));
+        let mut stored = Vec::new();
+        for (offset, len, place) in pieces {
+            if let Some(place) = place {
+                recipe.push(offset.to_le_bytes());
+                stored.push(self.window.range_on_disk(place, len)?);
+            }
+        }
+        let data = self.written(data)?.iter().collect();
+        Ok(Layout::Encoded { recipe: recipe.into_flattened(), stored, data })
+    }
+
+    /// Offset, length and volume offset of each run.
+    fn pieces(&self, runs: &[Run]) -> impl Iterator<Item = (u64, u64, Option<u64>)> {
+        let bytes = |clusters: u64| clusters.saturating_mul(self.boot.cluster.into());
+        runs.iter().map(move |run| (bytes(run.vcn), bytes(run.count), run.lcn.map(bytes)))
+    }
+
     /// Reads uncompressed content. Bytes that were never written read as zeros, whatever their
     /// clusters contain.
     pub(super) fn plain(
@@ -64,11 +119,7 @@ impl Ntfs {
         buf: &mut [u8],
         structure: bool,
     ) -> Result<(), GuestError> {
-        let cluster = u64::from(self.boot.cluster);
-        let pieces: Vec<(u64, u64, Option<u64>)> = runs
-            .iter()
-            .map(|r| (r.vcn * cluster, r.count * cluster, r.lcn.map(|l| l * cluster)))
-            .collect();
+        let pieces = Vec::from_iter(self.pieces(runs));
         let written = body.initialized.saturating_sub(offset).min(buf.len() as u64) as usize;
         let (head, tail) = buf.split_at_mut(written);
         tail.fill(0);

@@ -12,6 +12,7 @@ pub(super) const LINUX_SWAP: Uuid = uuid!("0657fd6d-a4ab-43c4-84e5-0933c84b4f4f"
 pub(super) const LDM_METADATA: Uuid = uuid!("5808c8aa-7e8f-42e0-85d2-e1e90434cfb3");
 pub(super) const LDM_DATA: Uuid = uuid!("af9b60a0-1431-4f62-bc68-3311714a69ad");
 pub(super) const MICROSOFT_RESERVED: Uuid = uuid!("e3c9e316-0b5c-4db8-817d-f92df00215ae");
+pub(super) const BIOS_BOOT: Uuid = uuid!("21686148-6449-6e6f-744e-656564454649");
 pub(super) const STORAGE_SPACES: Uuid = uuid!("e75caf8f-f680-4cee-afa3-b001e56efc2d");
 
 /// Maximum size of the entry array in bytes: 128 times what tools write.
@@ -111,7 +112,7 @@ fn header(disk: &Window, sector: u64, lba: u64) -> Result<Header, GuestError> {
 }
 
 fn table(disk: &Window, sector: u64, header: &Header) -> Result<Table, GuestError> {
-    let mut table = Table { kind: TableKind::Gpt, partitions: Vec::new(), doubts: Vec::new() };
+    let mut table = Table::new(TableKind::Gpt);
     for (i, entry) in header.entries.chunks_exact(header.entry_size).enumerate() {
         let kind = Uuid::from_bytes_le(array(entry, 0));
         if kind.is_nil() {
@@ -127,7 +128,7 @@ fn table(disk: &Window, sector: u64, header: &Header) -> Result<Table, GuestErro
                 .and_then(|n| n.checked_mul(sector))
                 .is_some_and(|e| e <= disk.len());
         if !fits {
-            table.doubts.push(format!(
+            table.note_loss(format!(
                 "partition {number} is at sectors {first} to {last}, outside of the disk"
             ));
             continue;
@@ -167,7 +168,7 @@ pub(super) fn type_name(id: Uuid) -> Option<&'static str> {
         (uuid!("e6d6d379-f507-44c2-a23c-238f2a3df928"), "Linux LVM"),
         (uuid!("a19d880f-05fc-4d3b-a006-743f0f84911e"), "Linux RAID"),
         (uuid!("ca7d7ccb-63ed-4c53-861c-1742536059cc"), "Linux LUKS"),
-        (uuid!("21686148-6449-6e6f-744e-656564454649"), "BIOS boot"),
+        (BIOS_BOOT, "BIOS boot"),
     ];
     NAMES.iter().find(|(known, _)| *known == id).map(|(_, name)| *name)
 }

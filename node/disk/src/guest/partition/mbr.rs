@@ -72,7 +72,7 @@ pub(super) fn entries(sector: &[u8], disk: &Window) -> FirstSector {
 }
 
 pub(super) fn read(disk: &Window, primary: Vec<(u32, Entry)>) -> Result<Table, GuestError> {
-    let mut table = Table { kind: TableKind::Mbr, partitions: Vec::new(), doubts: Vec::new() };
+    let mut table = Table::new(TableKind::Mbr);
     for (number, entry) in &primary {
         if !is_extended(entry.id) {
             push(&mut table, disk, *number, *entry);
@@ -108,14 +108,12 @@ fn logical(
         let at = extended.start + next;
         let offset = at * size;
         if offset + 512 > disk.len() {
-            table.doubts.push("the chain of logical partitions leads out of the disk".into());
+            table.note_loss("the chain of logical partitions leads out of the disk".into());
             return Ok(());
         }
         let sector = disk.bytes(offset, 512)?;
         if u16_at(&sector, 510) != 0xaa55 {
-            table
-                .doubts
-                .push("the chain of logical partitions ends in a sector that is none".into());
+            table.note_loss("the chain of logical partitions ends in a sector that is none".into());
             return Ok(());
         }
         let entry = |i: usize| Entry {
@@ -133,13 +131,13 @@ fn logical(
         }
         // A valid chain only moves forward; any other chain may loop.
         if last.is_some_and(|l| link.start <= l) || link.start >= extended.count {
-            table.doubts.push("the chain of logical partitions does not go forward".into());
+            table.note_loss("the chain of logical partitions does not go forward".into());
             return Ok(());
         }
         last = Some(link.start);
         next = link.start;
     }
-    table.doubts.push(format!("there are more than {MAX_LOGICAL} logical partitions"));
+    table.note_loss(format!("there are more than {MAX_LOGICAL} logical partitions"));
     Ok(())
 }
 
@@ -147,7 +145,7 @@ fn push(table: &mut Table, disk: &Window, number: u32, entry: Entry) {
     let size = u64::from(disk.logical_sector());
     let (start, len) = (entry.start * size, entry.count * size);
     if start >= disk.len() {
-        table.doubts.push(format!("partition {number} begins behind the end of the disk"));
+        table.note_loss(format!("partition {number} begins behind the end of the disk"));
         return;
     }
     if start + len > disk.len() {

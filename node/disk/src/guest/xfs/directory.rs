@@ -2,6 +2,7 @@
 //! beyond offset 32 GiB is an index, which is not needed for listing all names.
 
 use super::super::bytes::{slice, u8_at};
+use super::super::file_system::DeferBlock;
 use super::super::{Entry, FileId, FileKind, GuestError, Name};
 use super::inode::{Format, Inode};
 use super::{Block, Xfs, be16, be32, be64};
@@ -18,7 +19,12 @@ fn bad(detail: &str) -> GuestError {
 type EntryVisitor<'a> = &'a mut dyn FnMut(Entry) -> Result<(), GuestError>;
 
 impl Xfs {
-    pub(super) fn entries(&self, inode: &Inode, each: EntryVisitor<'_>) -> Result<(), GuestError> {
+    pub(super) fn entries(
+        &self,
+        inode: &Inode,
+        each: EntryVisitor<'_>,
+        mut defer: Option<&mut DeferBlock<'_>>,
+    ) -> Result<(), GuestError> {
         if inode.kind() != FileKind::Directory {
             return Err(bad(&format!("inode {} is not one of a directory", inode.number)));
         }
@@ -30,7 +36,8 @@ impl Xfs {
         // A directory block may span several runs.
         let (mut block, mut next) = (Block::default(), 0);
         for run in self.runs(inode)?.iter().filter(|r| r.offset * self.superblock.block < INDEX) {
-            for number in 0..run.count {
+            let mut number = 0;
+            while number < run.count {
                 let offset = run.offset + number;
                 let follows = if block.bytes.is_empty() {
                     offset.is_multiple_of(blocks)
@@ -40,10 +47,23 @@ impl Xfs {
                 if !follows {
                     return Err(bad("a part of one of its blocks is missing"));
                 }
-                self.append_block(run.place + number * self.superblock.block, &mut block)?;
+
+                let place = run.place + number * self.superblock.block;
+                let is_in_one_piece = block.bytes.is_empty() && number + blocks <= run.count;
+                if let Some(defer) = &mut defer
+                    && is_in_one_piece
+                    && !self.replay.changes(place, size)
+                {
+                    defer(self.window.range_on_disk(place, size)?)?;
+                    number += blocks;
+                    continue;
+                }
+
+                self.append_block(place, &mut block)?;
                 next = offset + 1;
+                number += 1;
                 if block.bytes.len() as u64 == size {
-                    self.block(inode, &std::mem::take(&mut block), each)?;
+                    self.block(inode.number, &std::mem::take(&mut block), each)?;
                 }
             }
         }
@@ -70,21 +90,21 @@ impl Xfs {
         Ok(())
     }
 
-    fn block(
+    pub(super) fn block(
         &self,
-        inode: &Inode,
+        directory: u64,
         whole: &Block,
         each: EntryVisitor<'_>,
     ) -> Result<(), GuestError> {
         let block = &whole.bytes[..];
-        let (header, alone) = match &block[..4] {
+        let (header, alone) = match block.get(..4).unwrap_or_default() {
             b"XD2B" => (16, true),
             b"XD2D" => (16, false),
             b"XDB3" => (64, true),
             b"XDD3" => (64, false),
             _ => return Err(bad("a block of it does not begin as one")),
         };
-        if header == 64 && (!whole.is_sound(4) || be64(block, 40) != inode.number) {
+        if header == 64 && (!whole.is_sound(4) || be64(block, 40) != directory) {
             return Err(bad("a block of it has a wrong checksum or is another directory's"));
         }
         // The only block of a small directory ends with its index.

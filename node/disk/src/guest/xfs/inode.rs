@@ -103,6 +103,10 @@ impl Inode {
         }
     }
 
+    pub(super) fn generation(&self) -> u32 {
+        be32(&self.bytes, 92)
+    }
+
     pub(super) fn is_realtime(&self) -> bool {
         be16(&self.bytes, 90) & 1 != 0 && self.kind() == FileKind::File
     }

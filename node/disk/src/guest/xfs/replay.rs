@@ -81,7 +81,12 @@ impl Replay {
         patched
     }
 
-    /// Likewise for an inode.
+    /// Whether the log has newer bytes for a range of the volume.
+    pub(super) fn changes(&self, place: u64, len: u64) -> bool {
+        self.chunks.range(place..place + len).next().is_some()
+    }
+
+    /// As [`Self::patch`], for an inode.
     pub(super) fn patch_inode(&self, number: u64, bytes: &mut [u8]) -> Result<bool, GuestError> {
         let Some(logged) = self.inodes.get(&number) else { return Ok(false) };
         bytes[..logged.core.len()].copy_from_slice(&logged.core);
