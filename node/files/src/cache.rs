@@ -8,6 +8,9 @@ use std::sync::Arc;
 use outrider_proto::page::ChunkRef;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+/// A full cache frees this part of itself, as a divisor, because it looks at all entries for that.
+const EVICTED_DIVISOR: usize = 16;
+
 /// Bytes shared by several readers.
 pub(crate) type SharedBytes = Arc<Vec<u8>>;
 
@@ -115,15 +118,25 @@ impl<T> CacheState<T> {
         self.bytes += size_of_val(&bytes[..]);
         self.clock += 1;
         self.slots.insert(chunk, Slot::Here { bytes, used: self.clock });
-        while self.bytes > limit {
-            let here = self.slots.iter().filter_map(|(chunk, slot)| match slot {
-                Slot::Here { bytes, used } => Some((*used, *chunk, size_of_val(&bytes[..]))),
-                Slot::Coming => None,
-            });
-            let Some((_, oldest, len)) = here.min_by_key(|(used, ..)| *used) else { return };
-            self.slots.remove(&oldest);
-            self.bytes -= len;
+        if self.bytes <= limit {
+            return;
         }
+
+        let mut entries = Vec::from_iter(self.slots.values().filter_map(|slot| match slot {
+            Slot::Here { bytes, used } => Some((*used, size_of_val(&bytes[..]))),
+            Slot::Coming => None,
+        }));
+        entries.sort_unstable();
+        let mut last_evicted = 0;
+        for (used, len) in entries {
+            if self.bytes <= limit - limit / EVICTED_DIVISOR {
+                break;
+            }
+            self.bytes -= len;
+            last_evicted = used;
+        }
+        self.slots
+            .retain(|_, slot| !matches!(slot, Slot::Here { used, .. } if *used <= last_evicted));
     }
 }
 

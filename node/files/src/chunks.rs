@@ -19,6 +19,24 @@ const MAX_PREFETCHES: usize = 16;
 /// For the pages of 20 GiB at the default chunk size.
 const PAGE_CACHE_BYTES: usize = 8 << 20;
 
+/// The children of a page.
+pub(crate) type Page = Arc<Vec<ChunkRef>>;
+
+/// The chunks and pages in memory. Several readers may share them.
+#[derive(Clone)]
+pub(crate) struct ChunkCaches {
+    data: Arc<ChunkCache<u8>>,
+    pages: Arc<ChunkCache<ChunkRef>>,
+    memory: usize,
+}
+
+impl ChunkCaches {
+    /// Keeps up to `memory` bytes of chunks.
+    pub(crate) fn new(memory: usize) -> Self {
+        Self { data: ChunkCache::new(memory), pages: ChunkCache::new(PAGE_CACHE_BYTES), memory }
+    }
+}
+
 pub(crate) struct ChunkReader {
     backend: Arc<dyn ReadBackend>,
     runtime: Handle,
@@ -31,15 +49,14 @@ pub(crate) struct ChunkReader {
 }
 
 impl ChunkReader {
-    /// `memory` is the cache size in bytes.
-    pub(crate) fn new(backend: Arc<dyn ReadBackend>, sealer: Sealer, memory: usize) -> Self {
+    pub(crate) fn new(backend: Arc<dyn ReadBackend>, sealer: Sealer, caches: ChunkCaches) -> Self {
         Self {
             backend,
             runtime: Handle::current(),
             sealer,
-            cache: ChunkCache::new(memory),
-            pages: ChunkCache::new(PAGE_CACHE_BYTES),
-            memory,
+            cache: caches.data,
+            pages: caches.pages,
+            memory: caches.memory,
             prefetches: Mutex::default(),
         }
     }
@@ -87,20 +104,19 @@ impl ChunkReader {
         running.spawn_on(fetch, &self.runtime);
     }
 
-    /// A page's child, or a hole if it has none there.
-    pub(crate) fn child(
-        &self,
-        page: ChunkId,
-        level: u8,
-        child: usize,
-    ) -> Result<ChunkRef, ReadError> {
-        let children = self.pages.get(&[page.into()], |_| {
+    /// The children of a page. A hole has none.
+    pub(crate) fn children(&self, page: ChunkId, level: u8) -> Result<Page, ReadError> {
+        if page.is_hole() {
+            return Ok(Page::default());
+        }
+
+        let mut children = self.pages.get(&[page.into()], |_| {
             let open = |record| {
                 Ok::<_, ReadError>(tree::open_page(&self.sealer, &record, page, level)?.into())
             };
             self.records(&[page])?.into_iter().map(open).collect()
         })?;
-        Ok(children.first().and_then(|it| it.get(child)).copied().unwrap_or(ChunkRef::HOLE))
+        Ok(children.pop().unwrap_or_default())
     }
 
     fn records(&self, ids: &[ChunkId]) -> Result<Vec<Record>, ReadError> {

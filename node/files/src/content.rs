@@ -85,6 +85,11 @@ impl<'a> Content<'a> {
         Self { volume, fs, file, stream: Some(stream), size, data }
     }
 
+    /// Takes all outside these ranges for holes.
+    pub(crate) fn with_data(self, data: RangeSet) -> Self {
+        Self { data, ..self }
+    }
+
     /// The bytes that are not holes, which is what a sparse copy takes.
     #[must_use]
     pub fn data_bytes(&self) -> u64 {

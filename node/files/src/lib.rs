@@ -11,10 +11,13 @@
 //! | [`volumes`] | the volumes of all disks of a VM, and the search for the volume that has a path |
 //! | [`drives`] | the drive letters of a Windows guest |
 //! | [`volume_keys`] | finds the same volume in another recovery point |
+//! | [`selection`] | what a search or a comparison covers, and what it has to skip |
 //! | [`listing`] | the entries of a directory with their properties |
 //! | [`content`] | a file's bytes in order, with read-ahead and holes |
 //! | [`walk`] | everything below a directory, even if the guest damaged it |
 //! | [`versions`], [`changes`] | how one file, or a sample of all, differs between points |
+//! | [`diff`] | all files that differ between two points |
+//! | [`unread`] | the disks and volumes that cannot be read |
 //! | [`mod@transfer`] | copies files and folders to a [`transfer::Target`] |
 //! | [`folder`], [`archive`] | the targets: a local folder; a tar or zip stream |
 //! | [`permissions`] | finds files that a target without permissions would expose |
@@ -29,16 +32,19 @@ mod cache;
 pub mod changes;
 mod chunks;
 pub mod content;
+pub mod diff;
 pub mod drives;
 pub mod error;
 pub mod folder;
 pub mod listing;
 mod mounts;
 pub mod names;
+mod opened_point;
 pub mod permissions;
 pub mod point;
 mod point_disk;
 mod read_ahead;
+pub mod selection;
 #[cfg(unix)]
 #[path = "system/unix.rs"]
 mod system;
@@ -47,6 +53,7 @@ mod system;
 mod system;
 mod times;
 pub mod transfer;
+pub mod unread;
 pub mod versions;
 pub mod volume_keys;
 pub mod volumes;
@@ -55,6 +62,7 @@ pub mod walk;
 pub use content::Content;
 pub use error::{ContentError, FilesError, ReadError};
 pub use listing::list;
+pub use opened_point::{OpenedPoint, PointCache, StorageFailure};
 pub use point::{GuestSource, disks, sources};
 pub use point_disk::PointDisk;
 pub use transfer::{TransferReport, transfer};

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use outrider_disk::{ByteRange, RangeSet, ReadDisk};
-use outrider_proto::manifest::Manifest;
+use outrider_proto::manifest::{DiskManifest, Manifest};
 use outrider_proto::seal::Sealer;
 use outrider_repository::ReadBackend;
 
-use crate::chunks::ChunkReader;
+use crate::chunks::{ChunkCaches, ChunkReader};
 use crate::point_disk::PointDisk;
 
 /// A guest's disk as a source of files, independent of where its bytes are stored.
@@ -32,13 +32,16 @@ pub fn sources(
     memory: usize,
 ) -> Vec<GuestSource> {
     let opened = disks(backend, sealer, manifest, memory).into_iter();
-    let sources = opened.zip(&manifest.disks).map(|(source, disk)| GuestSource {
-        name: disk.file_name.clone(),
-        slot: disk.slot.clone(),
-        disk: Arc::new(source),
-        left_out: disk.excluded.iter().map(|(at, len)| ByteRange::new(*at, *len)).collect(),
-    });
-    sources.collect()
+    opened.zip(&manifest.disks).map(|(disk, about)| source_of(Arc::new(disk), about)).collect()
+}
+
+pub(crate) fn source_of(disk: Arc<dyn ReadDisk>, about: &DiskManifest) -> GuestSource {
+    GuestSource {
+        name: about.file_name.clone(),
+        slot: about.slot.clone(),
+        disk,
+        left_out: about.excluded.iter().map(|(at, len)| ByteRange::new(*at, *len)).collect(),
+    }
 }
 
 /// The disks of a manifest, in its order. Reads nothing yet. All disks together cache up to
@@ -53,7 +56,11 @@ pub fn disks(
     manifest: &Manifest,
     memory: usize,
 ) -> Vec<PointDisk> {
-    let chunks = Arc::new(ChunkReader::new(backend, sealer, memory));
+    disks_of(ChunkReader::new(backend, sealer, ChunkCaches::new(memory)), manifest)
+}
+
+pub(crate) fn disks_of(chunks: ChunkReader, manifest: &Manifest) -> Vec<PointDisk> {
+    let chunks = Arc::new(chunks);
     let disks = manifest.disks.iter().filter_map(|disk| {
         // The last layer is the complete disk at the recovery point. Opening the manifest fails if
         // a disk has no layers.

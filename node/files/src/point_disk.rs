@@ -1,16 +1,18 @@
 //! A disk of a recovery point, read on demand from its tree of chunks.
 
-use std::ops::Range;
+mod by_blocks;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
+pub(crate) use by_blocks::{BlockDisk, StoredBytes};
 use outrider_disk::{ByteRange, DiskError, DiskInfo, RangeSet, ReadDisk};
 use outrider_proto::manifest::{DiskManifest, Layer};
-use outrider_proto::page::ChunkRef;
+use outrider_proto::page::{ChunkRef, FANOUT};
 use outrider_proto::tree;
 use parking_lot::Mutex;
 
-use crate::chunks::ChunkReader;
+use crate::chunks::{ChunkReader, Page};
 use crate::error::ReadError;
 use crate::read_ahead::ReadAhead;
 
@@ -24,6 +26,8 @@ pub struct PointDisk {
     chunk_size: u64,
     info: DiskInfo,
     read_ahead: Mutex<ReadAhead>,
+    /// With its number.
+    last_leaf: Mutex<Option<(u64, Page)>>,
     /// The name in error messages.
     name: PathBuf,
 }
@@ -45,25 +49,55 @@ impl PointDisk {
             ..DiskInfo::raw(disk.size)
         };
         let read_ahead = Mutex::new(ReadAhead::new(chunk_size.into(), chunks.memory as u64));
-        Self { chunks, layer, read_ahead, chunk_size: chunk_size.into(), info, name: name.into() }
+        Self {
+            chunks,
+            layer,
+            read_ahead,
+            last_leaf: Mutex::default(),
+            chunk_size: chunk_size.into(),
+            info,
+            name: name.into(),
+        }
     }
 
-    /// Looks up a chunk, starting at the root page.
+    /// Looks up a chunk, starting at the root page unless it is in the leaf that was used last.
     fn find(&self, chunk: u64) -> Result<ChunkRef, ReadError> {
-        let mut found = ChunkRef::from(self.layer.root);
-        for level in (1..=self.layer.root_level).rev() {
-            if found.id.is_hole() {
-                break;
-            }
-            found = self.chunks.child(found.id, level, tree::ancestor(0, chunk, level).slot)?;
+        if self.layer.root_level == 0 {
+            return Ok(self.layer.root.into());
         }
+        let child = |page: &Page, level| {
+            page.get(tree::ancestor(0, chunk, level).slot).copied().unwrap_or(ChunkRef::HOLE)
+        };
+
+        let number = chunk / FANOUT as u64;
+        if let Some((_, leaf)) = self.last_leaf.lock().as_ref().filter(|last| last.0 == number) {
+            return Ok(child(leaf, 1));
+        }
+
+        let mut page = self.chunks.children(self.layer.root, self.layer.root_level)?;
+        for level in (2..=self.layer.root_level).rev() {
+            page = self.chunks.children(child(&page, level).id, level - 1)?;
+        }
+        let found = child(&page, 1);
+        *self.last_leaf.lock() = Some((number, page));
         Ok(found)
+    }
+
+    fn within_disk(&self, offset: u64, len: usize) -> Result<ByteRange, DiskError> {
+        let len = len as u64;
+        if offset.checked_add(len).is_none_or(|end| end > self.info.size) {
+            let (path, size) = (self.name.clone(), self.info.size);
+            return Err(DiskError::OutOfBounds { path, offset, len, size });
+        }
+        Ok(ByteRange::new(offset, len))
     }
 
     fn read(&self, offset: u64, buf: &mut [u8]) -> Result<(), ReadError> {
         let end = offset + buf.len() as u64;
         let mut first = offset / self.chunk_size;
-        self.prefetch_after(first..end.div_ceil(self.chunk_size));
+        for batch in self.batches_after(ByteRange::new(offset, end - offset)) {
+            self.chunks.prefetch(&batch);
+        }
         while first * self.chunk_size < end {
             let last = (first + FETCH_BATCH).min(end.div_ceil(self.chunk_size));
             let stored =
@@ -111,26 +145,18 @@ impl PointDisk {
         }
     }
 
-    /// Whether the trees of both disks have the same chunks in this range. Reads no data. Blocks.
-    pub fn has_same_chunks(&self, other: &Self, range: ByteRange) -> bool {
-        let is_same =
-            |chunk| matches!((self.find(chunk), other.find(chunk)), (Ok(a), Ok(b)) if a.id == b.id);
-        let end = range.start.saturating_add(range.len);
-        self.chunk_size == other.chunk_size
-            && end <= self.info.size.min(other.info.size)
-            && (range.start / self.chunk_size..end.div_ceil(self.chunk_size)).all(is_same)
-    }
-
-    /// A page that cannot be read fails only the read that needs it.
-    fn prefetch_after(&self, chunks: Range<u64>) {
+    /// The chunks to fetch ahead after a read. A page that cannot be read fails only the read that
+    /// needs it.
+    fn batches_after(&self, read: ByteRange) -> impl Iterator<Item = Vec<ChunkRef>> {
+        let chunks = read.start / self.chunk_size..read.end().div_ceil(self.chunk_size);
         let batches = self.read_ahead.lock().after(chunks);
         let end = self.info.size.div_ceil(self.chunk_size);
-        for batch in batches {
+        batches.into_iter().map_while(move |batch| {
             let stored = (batch.start..batch.end.min(end)).map(|chunk| self.find(chunk));
-            let Ok(mut stored) = stored.collect::<Result<Vec<_>, _>>() else { return };
-            stored.retain(|it| !it.id.is_hole());
-            self.chunks.prefetch(&stored);
-        }
+            let mut stored = stored.collect::<Result<Vec<_>, _>>().ok()?;
+            stored.retain(|chunk| !chunk.id.is_hole());
+            Some(stored)
+        })
     }
 }
 
@@ -140,11 +166,7 @@ impl ReadDisk for PointDisk {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> Result<(), DiskError> {
-        let len = buf.len() as u64;
-        if offset.checked_add(len).is_none_or(|end| end > self.info.size) {
-            let (path, size) = (self.name.clone(), self.info.size);
-            return Err(DiskError::OutOfBounds { path, offset, len, size });
-        }
+        self.within_disk(offset, buf.len())?;
         self.read(offset, buf).map_err(|error| DiskError::Io {
             path: self.name.clone(),
             op: "read",

@@ -1,8 +1,11 @@
 //! Names a volume so that it is found again in other recovery points. The number of its disk does
 //! not do that: it changes when an earlier disk is removed.
 
-use crate::drives::letter_of;
-use crate::volumes::{Volume, VolumeSelector, Volumes};
+use outrider_disk::guest::Name;
+use outrider_proto::scan::GuestPath;
+
+use crate::drives::{letter_of, windows_path};
+use crate::volumes::{Volume, VolumeSelector, Volumes, path_of};
 
 /// Why a key names no volume of a recovery point.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -67,6 +70,34 @@ impl Volumes {
         own.map(|(_, identity)| identity.key_among(identities)).unwrap_or_default()
     }
 
+    /// A file of one of these volumes, or a stream of it, named alike in each point. Blocks.
+    #[must_use]
+    pub fn guest_path(&self, volume: &Volume, names: &[Name], stream: Option<&Name>) -> GuestPath {
+        let stream = stream.map_or_default(|stream| format!(":{stream}"));
+        let display = match self.drive_letter(volume) {
+            Some(letter) => windows_path(letter, names),
+            None => path_of(self.path_in_guest(volume, names).as_deref().unwrap_or(names)),
+        };
+
+        GuestPath {
+            volume_key: self.key_of(volume),
+            path: path_of(names) + &stream,
+            display: display + &stream,
+        }
+    }
+
+    /// Whether a key of this or another point names one of these volumes. Blocks.
+    pub(crate) fn has_key(&self, volume: &Volume, key: &str) -> bool {
+        let mut pairs = self.volumes.iter().zip(self.identities());
+        pairs.any(|(other, identity)| std::ptr::eq(other, volume) && identity.has_key(key))
+    }
+
+    /// The slot of its disk, and its name there.
+    pub(crate) fn place_of(&self, volume: &Volume) -> String {
+        let slot = self.slots.get(volume.disk - 1).map_or("", String::as_str);
+        format!("{slot}/{}", volume.name)
+    }
+
     /// Selects the volume that has this key in another point, or in this one. Blocks.
     ///
     /// # Errors
@@ -104,12 +135,11 @@ impl Volumes {
     fn identities(&self) -> &[VolumeIdentity] {
         let identify = |volume: &Volume| {
             let file_system = volume.is_readable().then(|| volume.file_system().ok()).flatten();
-            let slot = self.slots.get(volume.disk - 1).map_or("", String::as_str);
 
             VolumeIdentity {
                 letter: self.drive_letter(volume),
                 file_system: file_system.map(|fs| fs.facts().id.clone()).unwrap_or_default(),
-                place: format!("{slot}/{}", volume.name),
+                place: self.place_of(volume),
             }
         };
 

@@ -17,6 +17,7 @@ use crate::drives::DriveLetters;
 use crate::error::FilesError;
 use crate::mounts::{GuestPath, Mounts};
 use crate::point::GuestSource;
+use crate::unread::Gap;
 use crate::volume_keys::VolumeIdentity;
 
 /// All volumes of a VM's disks.
@@ -25,8 +26,8 @@ pub struct Volumes {
     pub volumes: Vec<Volume>,
     /// Faults of disks, partition tables and volume groups, as sentences.
     pub doubts: Vec<String>,
-    /// The sizes of the disks on which no volume was found.
-    pub(crate) unrecognised_sizes: Vec<u64>,
+    /// What may hold files, but is not among the volumes.
+    pub(crate) gaps: Vec<Gap>,
     /// The mounts of each Linux installation.
     mounts: OnceLock<Vec<Mounts>>,
     recorded_mounts: Vec<RecordedMount>,
@@ -70,6 +71,13 @@ pub struct VolumeSelector {
     pub volume: Option<String>,
 }
 
+impl VolumeSelector {
+    pub(crate) fn fits(&self, volume: &Volume) -> bool {
+        self.disk.is_none_or(|disk| disk == volume.disk)
+            && self.volume.as_ref().is_none_or(|name| *name == volume.name)
+    }
+}
+
 /// A file of a volume.
 pub struct GuestFile<'a> {
     /// The volume.
@@ -96,7 +104,7 @@ impl Volumes {
         let mut all = Self {
             volumes: Vec::new(),
             doubts: Vec::new(),
-            unrecognised_sizes: Vec::new(),
+            gaps: Vec::new(),
             mounts: OnceLock::new(),
             recorded_mounts: Vec::new(),
             drive_letters: OnceLock::new(),
@@ -106,20 +114,25 @@ impl Volumes {
         let mut members = Vec::new();
         for (number, source) in (1..).zip(disks) {
             let size = source.disk.info().size;
+            let gap = |reason| Gap {
+                disk: Some(number),
+                size,
+                place: source.slot.clone(),
+                name: format!("disk {number}"),
+                reason,
+            };
             let disk = match GuestDisk::open(source.disk, Limits::default()) {
                 Ok(disk) => Arc::new(disk),
                 Err(error) => {
                     all.doubts.push(format!("disk {number} ({}): {error}", source.name));
-                    all.unrecognised_sizes.push(size);
+                    all.gaps.push(gap(error.to_string()));
                     continue;
                 }
             };
-            if disk.volumes.is_empty() {
-                all.unrecognised_sizes.push(size);
-            }
 
             let doubts = disk.doubts.iter().map(|doubt| format!("disk {number}: {doubt}"));
             all.doubts.extend(doubts);
+            all.gaps.extend(disk.losses.iter().cloned().map(gap));
             for found in &disk.volumes {
                 let mut volume =
                     Volume::new(number, found.number.to_string(), &disk, found, &source.left_out);
@@ -139,6 +152,13 @@ impl Volumes {
             }
         }
         let (logical, doubts) = lvm::logical_volumes(&members);
+        all.gaps.extend(doubts.iter().map(|doubt| Gap {
+            disk: None,
+            size: 0,
+            place: "LVM".to_owned(),
+            name: "a volume group".to_owned(),
+            reason: doubt.clone(),
+        }));
         all.doubts.extend(doubts);
         for volume in logical {
             all.add_logical(volume);
@@ -159,6 +179,16 @@ impl Volumes {
         let opened = source.and_then(|disk| {
             GuestDisk::open(disk, Limits::default()).map_err(|error| error.to_string())
         });
+        let losses =
+            opened.as_ref().map_or_else(|why| vec![why.clone()], |disk| disk.losses.clone());
+        self.gaps.extend(losses.into_iter().map(|reason| Gap {
+            disk: Some(number),
+            size,
+            place: name.clone(),
+            name: format!("logical volume {}", Name::from(name.as_str())),
+            reason,
+        }));
+
         match opened {
             Ok(disk) if !disk.volumes.is_empty() => {
                 let disk = Arc::new(disk);
@@ -197,9 +227,7 @@ impl Volumes {
         let mut chosen = self.choose(choice)?;
         let (mut places, mut errors) = (Vec::<GuestFile<'_>>::new(), Vec::new());
         if *choice == VolumeSelector::default() {
-            // The point of a machine records where each volume was, so no other one is tried.
-            if !self.recorded_mounts.is_empty() || self.volumes.iter().any(Volume::has_known_place)
-            {
+            if self.has_recorded_places() {
                 chosen.clear();
             }
 
@@ -252,7 +280,12 @@ impl Volumes {
         self.mounts().iter().find_map(|mounts| mounts.path_in_guest(index, on_volume))
     }
 
-    fn mounts(&self) -> &[Mounts] {
+    /// The point of a machine records where each volume was, so a path is tried on no other one.
+    pub(crate) fn has_recorded_places(&self) -> bool {
+        !self.recorded_mounts.is_empty() || self.volumes.iter().any(Volume::has_known_place)
+    }
+
+    pub(crate) fn mounts(&self) -> &[Mounts] {
         self.mounts.get_or_init(|| match &self.recorded_mounts[..] {
             [] => Mounts::read(&self.volumes),
             recorded => vec![Mounts::recorded(&self.volumes, recorded)],
@@ -283,11 +316,7 @@ impl Volumes {
     /// # Errors
     /// [`FilesError::NoVolume`], [`FilesError::NothingReadable`].
     pub fn choose(&self, choice: &VolumeSelector) -> Result<Vec<&Volume>, FilesError> {
-        let fits = |volume: &&Volume| {
-            choice.disk.is_none_or(|disk| disk == volume.disk)
-                && choice.volume.as_ref().is_none_or(|name| *name == volume.name)
-        };
-        let chosen: Vec<&Volume> = self.volumes.iter().filter(fits).collect();
+        let chosen = Vec::from_iter(self.volumes.iter().filter(|volume| choice.fits(volume)));
         let described = |volumes: &[&Volume]| volumes.iter().map(ToString::to_string).collect();
         if chosen.is_empty() && !self.volumes.is_empty() {
             return Err(FilesError::NoVolume {
@@ -359,6 +388,19 @@ impl Volume {
     pub(crate) fn holds_data(&self) -> bool {
         self.instead.is_none()
             && matches!(self.found.content, Holds::FileSystem(_) | Holds::NotReadable { .. })
+    }
+
+    /// The reason, if it may hold files and cannot be read. Blocks.
+    pub(crate) fn why_unread(&self) -> Option<String> {
+        let is_spare =
+            self.found.partition.is_some_and(|kind| kind.is_reserved() || kind.is_linux_swap());
+        match &self.found.content {
+            _ if self.instead.is_some() => None,
+            Holds::FileSystem(_) => self.file_system().err().map(ToString::to_string),
+            Holds::NotReadable { what, reason } => Some(format!("it is {what}, and {reason}")),
+            Holds::Unknown if !is_spare => Some("it has no known file system".to_owned()),
+            Holds::Unknown | Holds::Empty | Holds::Swap(_) | Holds::SwapInUse { .. } => None,
+        }
     }
 
     /// `None` if it takes a whole disk.

@@ -5,6 +5,7 @@
 
 mod acls;
 mod archives;
+mod diff;
 mod drives;
 mod hostile;
 mod made;
