@@ -58,7 +58,7 @@ export function morph(old, fresh) {
   for (const handler of HANDLERS) old[handler] = fresh[handler];
   if (old.disabled !== undefined && old.disabled !== fresh.disabled) old.disabled = fresh.disabled;
   if (old.type === "checkbox") old.checked = fresh.checked;
-  if (old.nodeName === "PROGRESS" && old.value !== fresh.value) old.value = fresh.value;
+  if ((old.nodeName === "PROGRESS" || old.type === "range") && old.value !== fresh.value) old.value = fresh.value;
   morphChildren(old, [...fresh.childNodes]);
 }
 

@@ -1,5 +1,7 @@
 // Where a file lies in a recovery point, and how that is written.
 
+import { query as toQuery } from "./api.js";
+import { h } from "./dom.js";
 import { address } from "./routes.js";
 import { t } from "./texts.js";
 import "./texts/files.js";
@@ -16,6 +18,11 @@ export function placeOn(point, /** @type {{ volume_key?: string, disk?: number, 
 
 export function folderAddress(vm, /** @type {Partial<Place>} */ { point, drive, path }) {
   return address("files", { vm, point, drive, path });
+}
+
+export function downloadLink(/** @type {Place} */ { point, disk, volume, path }) {
+  const url = `/api/v1/files/download${toQuery({ point, disk, volume, path })}`;
+  return h("a", { class: "button", href: url, download: "" }, t("download"));
 }
 
 /** "D: Data" for a volume of Windows, or else its numbers. */

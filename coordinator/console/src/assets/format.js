@@ -21,6 +21,11 @@ export function bytes(count) {
   return `${value.toLocaleString(language, { minimumFractionDigits: digits, maximumFractionDigits: digits })} ${UNITS[unit]}`;
 }
 
+/** Spells out the invisible characters with which a file's name can pose as another one. */
+export function plainPath(/** @type {string} */ path) {
+  return path.replaceAll(/[\p{Cc}\p{Bidi_Control}]/gu, (sign) => `\\u{${sign.codePointAt(0).toString(16)}}`);
+}
+
 /** "12 min", "3 h 20 min" */
 export function duration(milliseconds) {
   const seconds = Math.max(milliseconds > 0 ? 1 : 0, Math.round(milliseconds / 1000));

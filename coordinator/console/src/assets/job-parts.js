@@ -86,12 +86,18 @@ function rate(/** @type {Api.Job} */ job) {
 /** The progress of a running job with its rate and the time left. What an earlier host stored counts as done. */
 export function jobProgress(/** @type {Api.Job} */ job) {
   if (!isOpen(job)) seen.delete(job.job_id);
+  if (isOpen(job) && job.scan) return scanProgress(job.scan);
   if (!isOpen(job) || !job.total_bytes) return null;
   const [read, adopted] = [Math.min(job.stats?.read_bytes ?? 0, job.total_bytes), job.adopted_bytes ?? 0];
   const percent = Math.floor(((adopted + read) / (adopted + job.total_bytes)) * 100);
   const speed = !job.reason && read < job.total_bytes && rate(job);
   const pace = speed ? [t("rate", { bytes: bytes(speed) }), t("left", { time: duration(((job.total_bytes - read) / speed) * 1000) })] : [];
   return h("span", { class: "progress" }, h("progress", { max: 100, value: percent, "aria-label": t("progress") }), h("span", null, [`${percent} %`, ...pace].join(" · ")));
+}
+
+function scanProgress(/** @type {Api.ScanSummary} */ { done_points: done, points, scanned_bytes: scanned }) {
+  const bar = h("progress", { max: points || 1, value: done, "aria-label": t("progress") });
+  return h("span", { class: "progress" }, bar, h("span", null, `${t("scanProgress", { done, n: points })} · ${bytes(scanned)}`));
 }
 
 /** Why a job failed, what to do, and the code of its error. The other options are those of `problem`. */
@@ -129,7 +135,7 @@ export function followed(/** @type {Api.Job} */ job) {
 }
 
 export function mayCancel(/** @type {Api.Job} */ job) {
-  const role = { backup: "operator", cleanup: "operator", restore: "restore-operator", standby: "restore-operator" }[job.kind];
+  const role = { backup: "operator", cleanup: "operator", restore: "restore-operator", standby: "restore-operator", scan: "restore-operator" }[job.kind];
   return isOpen(job) && Boolean(role) && !job.runs_from_point && may(role);
 }
 

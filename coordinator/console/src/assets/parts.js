@@ -221,8 +221,10 @@ export function vmProblem(/** @type {Api.Vm} */ { vm, name, condition_why: why, 
 }
 
 /** Says that a VM has changed unusually, and which recovery point is held. `more` are the other options of `problem`. */
-export function unusualChange(/** @type {Api.UnusualChange} */ { excess_bytes: excess, held_unix_ms: held }, more = {}) {
-  return h("div", { class: "notice bad" }, problem({ what: t("unusualChange", { bytes: bytes(excess), time: moment(held) }), ...more }));
+export function unusualChange(/** @type {Api.UnusualChange} */ { excess_bytes: excess, held_unix_ms: held, deletion }, more = {}) {
+  const time = moment(held);
+  const what = deletion ? t("massDeletion", { deleted: deletion.deleted_files, n: deletion.folder_files, time }) : t("unusualChange", { bytes: bytes(excess), time });
+  return h("div", { class: "notice bad" }, problem({ what, ...more }));
 }
 
 /** A call that failed. */

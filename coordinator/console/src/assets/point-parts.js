@@ -1,8 +1,8 @@
-// How recovery points and their disks are named and chosen.
+// How recovery points and their disks are named.
 
 import { ask, query } from "./api.js";
 import { h } from "./dom.js";
-import { bytes, instant, relative } from "./format.js";
+import { bytes, instant } from "./format.js";
 import { offers, shortId, tabs } from "./parts.js";
 import { address, frame } from "./routes.js";
 import { t, word } from "./texts.js";
@@ -10,6 +10,7 @@ import "./texts/points.js";
 
 const MAX_PAGE_SIZE = 1000;
 const IDE_CONTROLLER = "83F8638B-8DCA-4152-9EDA-2CA8B33039B4";
+const INFECTED_DOUBTS = ["infected", "marked-suspect", "follows-finding"];
 
 /** The test restores whose screenshots could not be fetched. */
 const missingScreenshots = new Set();
@@ -32,24 +33,15 @@ export function pointLabel(/** @type {NamedPoint} */ point) {
   return [instant(point.taken_unix_ms), shortId(point.point_id), ...marks].join(" · ");
 }
 
-/** Chooses a recovery point. If `chosen` is not among them, it says so, and its value is "". */
-export function pointSelect(/** @type {Api.RecoveryPoint[]} */ points, chosen) {
-  const pointOption = (point) => {
-    const { point_id: id, taken_unix_ms: taken } = point;
-    // A narrow list cuts off the end of the text.
-    const sign = doubtWords(point).length > 0 ? "⚠ " : "";
-    const text = `${sign}${pointLabel(point)} · ${relative(taken)}`;
-    return h("option", { value: id, "data-key": id, selected: id === chosen }, text);
-  };
-  const isMissing = Boolean(chosen) && !points.some((point) => point.point_id === chosen);
-  const missing = { value: "", "data-key": "missing", selected: true, disabled: true };
+/** Whether a point has or follows a finding or a suspect mark. */
+export function isInfected(/** @type {{ doubts?: string[] }} */ { doubts = [] }) {
+  return doubts.some((doubt) => INFECTED_DOUBTS.includes(doubt));
+}
 
-  return h(
-    "select",
-    { name: "point", required: true, "aria-label": t("pointToUse") },
-    isMissing && h("option", missing, t("pointMissing", { id: shortId(chosen) })),
-    points.map(pointOption),
-  );
+/** If the call fails, the point is unknown for that reason. @returns {Promise<Api.LastCleanAnswer>} */
+export function loadLastClean(vm) {
+  const unknown = (error) => ({ point: null, unknown: error.message, notes: [], is_affected: false });
+  return ask("GET", `/vms/${encodeURIComponent(vm)}/last-clean`).catch(unknown);
 }
 
 /** Completes the `points` of a VM's details, which have only the newest. */

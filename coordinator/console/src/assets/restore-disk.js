@@ -8,6 +8,7 @@ import { diskName } from "./point-parts.js";
 import { TYPING_PAUSE_MS, hasFeature, hostSelect, input, planCard, starter, usualHost } from "./restore-form.js";
 /** @import { RestoreParameters, RestoreSubject } from "./restore-form.js" */
 import { pointLine } from "./restore-plan.js";
+import { infectedChoice } from "./restore-risks.js";
 import { remember } from "./routes.js";
 import { t } from "./texts.js";
 import "./texts/restore.js";
@@ -25,6 +26,7 @@ export function diskForm(/** @type {RestoreSubject} */ subject, /** @type {Resto
   const host = hostSelect(hosts, parameters.host || usualHost(subject));
   const folder = input("text", "folder", "to", { placeholder: vm?.folders?.[0] });
   const decrypt = input("checkbox", "decrypt");
+  const infected = infectedChoice(point);
 
   // Its own VM is named by its id, because another one may have the name.
   const targetVm = () => (!lost && target.value === name ? vm.vm : target.value);
@@ -33,6 +35,7 @@ export function diskForm(/** @type {RestoreSubject} */ subject, /** @type {Resto
     disk: disk.value,
     folder: folder.value.trim(),
     decrypt: decrypt.checked,
+    accept_infected: infected.box.checked,
     ...(attach.checked ? { attach_to: targetVm() } : { to_host: host.value }),
   });
 
@@ -51,6 +54,7 @@ export function diskForm(/** @type {RestoreSubject} */ subject, /** @type {Resto
       const hint = h("p", { class: "quiet" }, t(attach.checked ? "restore.nameVm" : "restore.nameFolder"));
       fill(plan, error ? failure(error) : answer ? planned(answer.plan) : hint);
       if (error?.status !== undefined) plan.append(live.checkAgain());
+      infected.label.hidden = !infected.box.checked && error?.option !== infected.box.name;
       button.disabled = !answer;
     },
   });
@@ -94,7 +98,7 @@ export function diskForm(/** @type {RestoreSubject} */ subject, /** @type {Resto
     "form",
     { class: "two-sides", onsubmit: submit, oninput: changed },
     panel,
-    planCard(plan, refused, h("p", null, button)),
+    planCard(plan, infected.label, refused, h("p", null, button)),
   );
 }
 

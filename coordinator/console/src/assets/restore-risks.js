@@ -7,12 +7,15 @@ import "./texts/restore.js";
 
 const RISK_OPTIONS = ["again", "connect", "decrypt", "force"];
 
-/** A box appears when a plan names its option, and stays while it is ticked. */
-export function riskChoices() {
-  const boxes = RISK_OPTIONS.map((name) =>
+/** A box appears when a plan names its option, and stays while it is ticked. `point` is the list of recovery points. */
+export function riskChoices(/** @type {HTMLSelectElement} */ point = null) {
+  const ownBoxes = RISK_OPTIONS.map((name) =>
     h("input", { type: "checkbox", name: `accept-${name}`, value: name, "data-option": name }),
   );
-  const labels = boxes.map((box) => Object.assign(option(box, word("accept", box.value)), { hidden: true }));
+  const infected = infectedChoice(point);
+  const boxes = [...ownBoxes, infected.box];
+  const ownLabels = ownBoxes.map((box) => Object.assign(option(box, word("accept", box.value)), { hidden: true }));
+  const labels = [...ownLabels, infected.label];
 
   return {
     labels,
@@ -24,6 +27,19 @@ export function riskChoices() {
       }
     },
   };
+}
+
+/** The box that accepts an infected point; it is hidden at first. Its tick does not pass to another `point`. */
+export function infectedChoice(/** @type {HTMLSelectElement} */ point = null) {
+  const box = h("input", {
+    type: "checkbox",
+    name: "accept_infected",
+    value: "accept_infected",
+    "data-option": "accept-infected",
+  });
+  point?.addEventListener("input", () => (box.checked = false));
+
+  return { box, label: Object.assign(option(box, t("option.accept-infected")), { hidden: true }) };
 }
 
 /** The remark on a VM that was restored already names an option, too. */

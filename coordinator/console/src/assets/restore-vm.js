@@ -53,7 +53,7 @@ export function vmForm(/** @type {RestoreSubject} */ subject, /** @type {Restore
   const discardState = input("checkbox", "discard-state", "discard-saved-state");
   const otherVm = input("text", "replace");
   const placement = placementChoices();
-  const risks = riskChoices();
+  const risks = riskChoices(point);
   const skip = discardChoice(keep);
 
   const inPlace = () => place() === "replace";

@@ -6,7 +6,7 @@ import { fill, h } from "./dom.js";
 import { jobPage } from "./job-parts.js";
 import { livePlan } from "./live-plan.js";
 import { failure, field, folded, option } from "./parts.js";
-import { pointSelect, withAllPoints } from "./point-parts.js";
+import { defaultPoint, loadPoints, pointSelect } from "./point-choice.js";
 import { planOfOne } from "./restore-plan.js";
 import { discardChoice, pointDoubt, riskChoices } from "./restore-risks.js";
 import { address } from "./routes.js";
@@ -15,17 +15,14 @@ import "./texts/restore.js";
 
 const BOOT_CHECK_SECONDS = 300;
 
-/** `pointId`: without it, the point before an unusual change is chosen, or else the newest good one. */
+/** `pointId`: without it, the point before a finding or an unusual change is chosen, or else the newest good one. */
 export async function rollBack(wanted, pointId = null) {
-  const details = await withAllPoints(await ask("GET", `/vms/${encodeURIComponent(wanted)}`));
+  const details = await loadPoints(wanted);
   const { vm, points } = details;
   if (points.length === 0) throw new Error(t("noPoints"));
   const name = vm?.name ?? points[0].vm_name;
 
-  const point = pointSelect(
-    [...points, ...(details.ways_back ?? [])],
-    pointId || (details.safer_point_id ?? details.latest_point_id),
-  );
+  const point = pointSelect([...points, ...details.ways_back], pointId || defaultPoint(details), details.lastClean);
   const [start, keep, quick, boot] = ["start", "keep", "quick", "boot"].map((key) =>
     h("input", {
       type: "checkbox",
@@ -33,7 +30,7 @@ export async function rollBack(wanted, pointId = null) {
       "data-option": { start: "power-on", keep: "keep-replaced", boot: "boot-check" }[key],
     }),
   );
-  const risks = riskChoices();
+  const risks = riskChoices(point);
   const discard = discardChoice(keep);
   const read = () => ({
     point_id: point.value,

@@ -28,6 +28,7 @@ export const ROUTES = [
   { path: "restore/:vm", title: "restore", from: "restore", page: "restore", help: "guides/console#restore", role: "restore-operator" },
   { path: "restore/:vm/:mode", title: "restore", from: "restore", page: "restore", help: "guides/console#restore", role: "restore-operator" },
   { path: "files/:vm", title: "files", from: "files", page: "files", help: "guides/console#files", role: "restore-operator" },
+  { path: "changes/:vm", title: "changes", from: "changes", page: "changes", help: "guides/console#see-what-changed", role: "restore-operator" },
 
   // Infrastructure
   { path: "hosts", title: "hosts", from: "hosts", page: "hosts", help: "operations/hosts", section: "infrastructure" },
@@ -39,6 +40,8 @@ export const ROUTES = [
 
   // Monitoring
   { path: "alarms", title: "alarms", from: "alarms", page: "alarms", help: "reference/alarms", section: "monitoring" },
+  { path: "findings", title: "findings", from: "findings", page: "findings", help: "guides/console#find-the-last-clean-point", section: "monitoring" },
+  { path: "findings/rules", title: "findings", from: "rules", page: "rules", help: "guides/scan" },
   { path: "notifications", title: "notifications", from: "notifications", page: "notifications", help: "operations/notifications", section: "monitoring", role: "admin" },
   { path: "report", title: "report", from: "report", page: "report", help: "guides/reports#reports-for-auditors", section: "monitoring" },
 

@@ -6,7 +6,9 @@ import { fill, h } from "./dom.js";
 import { check, choice, text } from "./form.js";
 import { livePlan } from "./live-plan.js";
 import { badge, failure, field, folded, option, prose } from "./parts.js";
-import { pointLabel, pointSelect, withAllPoints } from "./point-parts.js";
+import { loadPoints, pointSelect } from "./point-choice.js";
+import { pointLabel } from "./point-parts.js";
+import { infectedChoice } from "./restore-risks.js";
 import { t, word } from "./texts.js";
 import "./texts/standby-options.js";
 import "./texts/standbys.js";
@@ -63,11 +65,11 @@ function standbyOf(vm) {
 
 /** At first no point is chosen, which leaves the choice to the coordinator. */
 async function pointChoice(vm) {
-  const { points } = await withAllPoints(await ask("GET", `/vms/${encodeURIComponent(vm)}`));
-  const select = pointSelect(points, "");
+  const { points, lastClean } = await loadPoints(vm);
+  const select = pointSelect(points, "", lastClean);
   select.prepend(h("option", { value: "" }, t("standby.noPoint")));
   Object.assign(select, { value: "", required: false });
-  return { points, element: field(t("standby.point"), select), read: () => select.value };
+  return { points, select, element: field(t("standby.point"), select), read: () => select.value };
 }
 
 async function hostChoice() {
@@ -95,6 +97,8 @@ export async function operate(operation, name, selection) {
   const partial = check("partial", t("option.partial"));
   const force = consent("force", t("option.force"), t("standby.force"));
   const acceptLoss = consent("accept_loss", t("option.accept-loss"), t("standby.acceptLoss"));
+  const infected = infectedChoice(point?.select);
+  const lastClean = check("last_clean", t("option.last-clean"));
   const isOff = consent("is_off", t("standby.isOff"), t("standby.isOffHint"));
   force.element.hidden = !isUnplanned && operation !== "remove";
 
@@ -106,6 +110,8 @@ export async function operate(operation, name, selection) {
     turn_off: turnOff.read(),
     force: force.box.checked,
     accept_loss: acceptLoss.box.checked,
+    accept_infected: infected.box.checked,
+    last_clean: lastClean.read(),
     to_host: host?.read(),
     before_unix_ms: Date.parse(before.read()) || 0,
   });
@@ -119,6 +125,7 @@ export async function operate(operation, name, selection) {
     const keys = plans.filter((one) => !one.is_possible).flatMap(settling);
     // A box appears when it settles an obstacle, and then stays.
     for (const { box, element } of [force, acceptLoss]) element.hidden &&= !keys.includes(box.name);
+    infected.label.hidden &&= !keys.includes(infected.box.name);
     isOff.element.hidden = force.box.checked || !plans.some((one) => one.original_may_run);
 
     const context = { operation, points: point?.points ?? [], isAlone: plans.length === 1 };
@@ -156,12 +163,14 @@ export async function operate(operation, name, selection) {
     "div",
     { class: "more", onchange: replan },
     point?.element,
+    isUnplanned && !point && lastClean.element,
     isUnplanned && before.element,
     host?.element,
     selection.group && PLANNED.includes(operation) && partial.element,
     shutsDown && turnOff.element,
     force.element,
     acceptLoss.element,
+    infected.label,
   );
   const yes = word("standbyAction", operation);
   const begin = (request, answer) => ask("POST", "/standbys/operations", request, answer);

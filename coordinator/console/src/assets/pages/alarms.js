@@ -8,7 +8,7 @@ import { moment } from "../format.js";
 import { manualLink } from "../manual.js";
 import { action, badge, may, me, pageTitle, problem, when } from "../parts.js";
 import { remedyButtons } from "../remedies.js";
-import { definePage, frame } from "../routes.js";
+import { address, definePage, frame } from "../routes.js";
 import { t } from "../texts.js";
 import "../texts/alarms.js";
 
@@ -57,12 +57,13 @@ function row(/** @type {Api.Alarm} */ alarm, /** @type {Api.PendingApproval[]} *
   const request = requests.find(({ id }) => object === `request/${id}`);
   const next = request ? approvalAdvice(request) : alarm.next;
   const remedies = request ? approvalButtons(request) : remedyButtons(alarm.remedies);
+  const findings = code === "scan-finding" && h("a", { class: "button", href: address("findings", { vm: object.slice("vm/".length) }) }, t("findings"));
   const undo = () => action(t("alarms.undo"), () => change(alarm, { undo: true }).then(() => frame.reload()));
   const button = may("operator") && !me.scoped && (acknowledged ? undo() : action(t("alarms.acknowledge"), () => acknowledge([alarm])));
   return h(
     "li",
     { "data-key": `${code} ${object}` },
-    problem({ level: acknowledged ? "warn" : "bad", what, next, actions: [remedies, button] }),
+    problem({ level: acknowledged ? "warn" : "bad", what, next, actions: [findings, remedies, button] }),
     h("div", { class: "about" }, manualLink(`reference/alarms#${code}`, h("code", null, code)), place(alarm), acknowledged && [h("span", null, t("alarms.by", { name: acknowledged.by }), " ", when(acknowledged.unix_ms)), h("span", null, acknowledged.note)]),
   );
 }

@@ -2,7 +2,7 @@
 
 import { ask, query as toQuery } from "../api.js";
 import { h } from "../dom.js";
-import { folderAddress, guestPath, letterOf, placeOn, volumeName } from "../file-places.js";
+import { downloadLink, folderAddress, guestPath, letterOf, placeOn, volumeName } from "../file-places.js";
 /** @import { Place } from "../file-places.js" */
 import { intoVm, ontoHost } from "../file-restore.js";
 import { searchPoints } from "../file-search.js";
@@ -10,44 +10,47 @@ import { showVersions } from "../file-versions.js";
 import { bytes, moment } from "../format.js";
 /** @import { PARAMETERS } from "../parameters.js" */
 import { action, badge, empty, failure, may, pageTitle, shortId, unusualChange } from "../parts.js";
-import { doubtWords, omissions, pointSelect, restoreTabs, withAllPoints } from "../point-parts.js";
+import { defaultPoint, loadPoints, pointSelect } from "../point-choice.js";
+import { doubtWords, isInfected, omissions, restoreTabs } from "../point-parts.js";
 import { address, addressWith, definePage, remember } from "../routes.js";
+import { changesLink } from "../scan-parts.js";
 import { selectionIn } from "../selection.js";
 import { table } from "../table.js";
 import { t } from "../texts.js";
 import "../texts/files.js";
+import { unreadList } from "../unread.js";
 
 /** @typedef {typeof PARAMETERS.files} Parameters */
 /** @typedef {Partial<Api.OneOf<Api.PointFiles>> & { error?: Error }} Answer */
 
 export const files = definePage("files", {
   async load({ vm, ...chosen }) {
-    const details = await withAllPoints(await ask("GET", `/vms/${encodeURIComponent(vm)}`));
+    const details = await loadPoints(vm);
     const { vm: found, host_features: features } = details;
     const points = [...details.points, ...details.ways_back];
     const name = found?.name ?? points[0]?.vm_name ?? vm;
 
-    const pointId = chosen.point || (details.safer_point_id ?? details.latest_point_id ?? points[0]?.point_id);
+    const pointId = chosen.point || defaultPoint(details) || (details.points.length === 0 && points[0]?.point_id);
     const point = points.find((one) => one.point_id === pointId);
     const answer = point ? await look({ ...chosen, point: pointId }) : {};
 
     const isMachine = found?.kind === "machine";
     const hasWriter = isMachine || Boolean(details.restoring_guest) || features.includes("guest_file_copy");
     const runs = found?.state === "running" && hasWriter && { isMachine };
-    return { name, points, point, answer, runs, change: found?.unusual_change };
+    return { name, points, point, answer, runs, change: found?.unusual_change, lastClean: details.lastClean };
   },
-  render({ name, points, point, answer, runs, change }, given) {
+  render({ name, points, point, answer, runs, change, lastClean }, given) {
     const heading = t("filesOf", { vm: name });
     if (points.length === 0) return [pageTitle(heading), h("p", null, t("noPoints"))];
 
     const parameters = pin(given, point, answer);
     const { vm } = parameters;
     const choose = ({ target }) => (location.hash = addressWith(parameters, { point: target.value, after: "" }));
-    const select = Object.assign(pointSelect(points, parameters.point), { onchange: choose });
-    const missing = h("p", { class: "notice warn" }, t("files.pointMissing", { id: shortId(parameters.point) }));
+    const select = Object.assign(pointSelect(points, parameters.point || null, lastClean), { onchange: choose });
+    const missing = h("p", { class: "notice warn" }, parameters.point ? t("files.pointMissing", { id: shortId(parameters.point) }) : t("files.choosePoint"));
 
     return [
-      pageTitle(heading, answer.entries && download(placeOn(parameters.point, answer, answer.path))),
+      pageTitle(heading, point && changesLink(vm, point), answer.entries && downloadLink(placeOn(parameters.point, answer, answer.path))),
       restoreTabs(vm, "files", parameters.point, points),
       change && unusualChange(change),
       h("div", { class: "filters" }, select, point && searchForm(parameters)),
@@ -66,7 +69,7 @@ async function look(/** @type {Partial<Parameters>} */ { point, drive, path, nam
 
   // With one volume, there is nothing to choose.
   const readable = answer.volumes?.filter((volume) => volume.file_system) ?? [];
-  return readable.length === 1 ? look({ point, drive: readable[0].volume_key, path: "/" }) : answer;
+  return readable.length === 1 && answer.whole ? look({ point, drive: readable[0].volume_key, path: "/" }) : answer;
 }
 
 /** Writes into the address where a default, a typed drive letter or a junction has led. @returns {Parameters} */
@@ -109,16 +112,18 @@ function crumbs(/** @type {Parameters} */ { vm, point, drive, path }, /** @type 
 function notes(/** @type {Api.RecoveryPoint} */ point, /** @type {Answer} */ answer) {
   const doubts = doubtWords(point);
   const sentences = [
-    doubts.length > 0 && `${t("pointToUse")}: ${doubts.join(", ")}`,
     ...omissions(point),
     ...(answer.doubts ?? []),
     answer.doubt,
     answer.trouble,
     answer.total > answer.entries?.length && t("moreEntries", { shown: answer.entries.length, n: answer.total }),
-    answer.whole === false && t("searchEnded"),
-    answer.troubles > 0 && t("searchTroubles", { n: answer.troubles }),
+    answer.found && answer.next && t("searchEnded"),
   ];
-  return sentences.filter(Boolean).map((sentence) => h("p", null, badge("warn", sentence)));
+  return [
+    doubts.length > 0 && h("p", null, badge(isInfected(point) ? "bad" : "warn", `${t("pointToUse")}: ${doubts.join(", ")}`)),
+    sentences.filter(Boolean).map((sentence) => h("p", null, badge("warn", sentence))),
+    unreadList(answer.unread, answer.troubles),
+  ];
 }
 
 function results(/** @type {Parameters} */ parameters, /** @type {Answer} */ answer, runs) {
@@ -133,7 +138,7 @@ function results(/** @type {Parameters} */ parameters, /** @type {Answer} */ ans
 
   const nothing = (text) => h("p", { class: "quiet" }, text);
   if (!answer.found) return [pages, answer.entries.length > 0 ? folderTable(parameters, answer, runs) : nothing(t("emptyFolder"))];
-  if (answer.found.length === 0) return [pages, nothing(isPart ? t("files.noneHere") : t("nothingFound"))];
+  if (answer.found.length === 0) return [pages, nothing(isPart ? t("files.noneHere") : t(answer.whole ? "nothingFound" : "files.noneRead"))];
 
   // The results of a search may lie on several volumes, so they are restored one by one.
   const rows = answer.found.map((match) => ({ entry: match, place: placeOn(parameters.point, match, match.path), text: guestPath(match.volume_key, match.path), note: !match.drive && volumeName(match) }));
@@ -179,7 +184,7 @@ function folderTable(/** @type {Parameters} */ parameters, /** @type {Answer} */
 }
 
 function entryTable(vm, /** @type {{ entry: Api.FileEntry, place: Place, text: string, note?: string }[]} */ rows, runs, options) {
-  const ways = (place) => [download(place), runs && intoVm([place], runs.isMachine)];
+  const ways = (place) => [downloadLink(place), runs && intoVm([place], runs.isMachine)];
   const versions = (place) => action(t("files.versions"), () => showVersions(vm, place, (one) => [ways(one), may("admin") && ontoHost([one])]));
   const buttons = ({ entry, place }) => h("span", { class: "buttons" }, entry.kind === "file" && versions(place), ways(place));
   const fault = ({ entry }) => entry.error || entry.unreadable;
@@ -197,9 +202,4 @@ function entryTable(vm, /** @type {{ entry: Api.FileEntry, place: Place, text: s
     rows,
     { label: t("files"), ...options },
   );
-}
-
-function download(/** @type {Place} */ { point, disk, volume, path }) {
-  const url = `/api/v1/files/download${toQuery({ point, disk, volume, path })}`;
-  return h("a", { class: "button", href: url, download: "" }, t("download"));
 }

@@ -34,20 +34,20 @@ const CONDITIONS = {
   cluster_group_patterns: "SQL *",
 };
 
-/** @typedef {Partial<Api.GroupDetails> & Api.HostList & { ticked: string[], stored?: Api.GroupDetails, targets?: Api.Target[] }} GroupFormData */
+/** @typedef {Partial<Api.GroupDetails> & Api.HostList & Api.StoredRulesList & { ticked: string[], stored?: Api.GroupDetails, targets?: Api.Target[] }} GroupFormData */
 
 export const groupForm = definePage("groupForm", {
   async load({ group, vm: chosen }) {
     if (group) return loadStored(group);
 
-    const [found, { hosts }] = await Promise.all([ask("GET", "/groups"), ask("GET", "/hosts")]);
+    const [found, { hosts }, { rules }] = await Promise.all([ask("GET", "/groups"), ask("GET", "/hosts"), ask("GET", "/scan-rules")]);
     const asked = await Promise.all(chosen.map((vm) => ask("GET", `/vms/${encodeURIComponent(vm)}`)));
     const ticked = asked.flatMap(({ vm }) => vm?.vm ?? []);
     // The first group protects everything, unless it is made for some VMs.
     const patterns = found.groups.length === 0 && ticked.length === 0 ? ["*"] : [];
     const fresh = /** @type {Api.GroupWithRetention} */ ({ name: "", name_patterns: patterns, zone: Intl.DateTimeFormat().resolvedOptions().timeZone, schedule: { rules: ["daily at 22:00"] }, keep: PRESETS.standard, policy: { minimum: "crash" } });
     const { targets } = await ask("GET", "/targets");
-    return { group: fresh, listed: [], hosts, ticked, targets: targets.filter((target) => target.pull_from.length === 0) };
+    return { group: fresh, listed: [], hosts, rules, ticked, targets: targets.filter((target) => target.pull_from.length === 0) };
   },
   render(data, { group: wanted }) {
     const { group } = data;
@@ -59,8 +59,8 @@ export const groupForm = definePage("groupForm", {
 
 /** @returns {Promise<GroupFormData>} */
 async function loadStored(group) {
-  const [stored, { hosts }] = await Promise.all([groupPath(group).then(askToEdit), ask("GET", "/hosts")]);
-  return { ...stored, stored, hosts, ticked: stored.listed.map((vm) => vm.vm) };
+  const [stored, { hosts }, { rules }] = await Promise.all([groupPath(group).then(askToEdit), ask("GET", "/hosts"), ask("GET", "/scan-rules")]);
+  return { ...stored, stored, hosts, rules, ticked: stored.listed.map((vm) => vm.vm) };
 }
 
 function formSteps(/** @type {GroupFormData} */ data, copies = null) {
@@ -250,10 +250,17 @@ function copyChoice(/** @type {Api.Target[]} */ targets = []) {
   return { element: [element, h("p", null, action(t("form.addTarget"), newTarget))], read, addPolicy };
 }
 
-function optionStep(/** @type {GroupFormData} */ { group, hosts }, copies) {
+function scanChoice(/** @type {Api.StoredRules[]} */ rules, /** @type {string[]} */ chosen = []) {
+  const boxes = rules.map(({ name }) => h("input", { type: "checkbox", name: "scan_rules", value: name, checked: chosen.includes(name) }));
+  const list = boxes.length > 0 ? h("div", { class: "chips" }, boxes.map((box) => h("label", null, box, box.value))) : h("small", { class: "quiet" }, t("form.noRules"));
+  const element = h("fieldset", null, h("legend", null, t("option.scan-with")), list);
+  return part("scan_rules", element, () => boxes.filter((box) => box.checked).map((box) => box.value));
+}
+
+function optionStep(/** @type {GroupFormData} */ { group, hosts, rules }, copies) {
   const policy = group.policy ?? /** @type {Api.BackupPolicy} */ ({});
   const [minimum, ...others] = policyFields(policy);
-  const common = [quantity("policy.prove.every_ms", t("field.prove"), policy.prove?.every_ms, { unit: "d", hint: t("hint.prove") }), check("policy.prove.after_backup", t("field.proveAfter"), policy.prove?.after_backup), minimum, text("remarks", t("remarks"), group.remarks, { maxlength: 1000 })];
+  const common = [quantity("policy.prove.every_ms", t("field.prove"), policy.prove?.every_ms, { unit: "d", hint: t("hint.prove") }), check("policy.prove.after_backup", t("field.proveAfter"), policy.prove?.after_backup), scanChoice(rules, group.scan_rules), minimum, text("remarks", t("remarks"), group.remarks, { maxlength: 1000 })];
   const objectives = FACTS.map(({ name, objective }) => {
     const inHours = ["point", "copy"].includes(name);
     return quantity(`objectives.${objective}`, `${word("objective", name)} (${inHours ? t("form.hours") : t("form.days")})`, group.objectives?.[objective], { unit: inHours ? "h" : "d" });

@@ -14,6 +14,7 @@ import { describeObjectives, recoveryColumns } from "../recovery.js";
 import { describeRetention, retentionTimeline } from "../retention-picker.js";
 import { address, definePage, frame } from "../routes.js";
 import { resultCounts, retryButton, runPage, runTable, skippedVms } from "../run-parts.js";
+import { scanButton } from "../scan-parts.js";
 import { loadStatistics, statistics } from "../statistics.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
@@ -130,6 +131,7 @@ export const group = definePage("group", {
       pause(shown),
       runNow(shown, t("groups.retryFailed"), { failed_only: true }),
       may("restore-operator") && !me.scoped && retention.points > 0 && [h("a", { href: address("restoreMany", { group: shown.group_id }) }, t("restoreMany")), action(t("testRestore"), async () => (await import("../vm-actions.js")).testRestore({ group: shown.group_id }))],
+      retention.points > 0 && scanButton({ group: shown.group_id }, shown.name),
       may("admin") && action(t("delete"), () => remove(shown)),
     ]);
     return [
@@ -144,6 +146,7 @@ export const group = definePage("group", {
         shown.lock_for_ms > 0 && [t("lockedFor"), duration(shown.lock_for_ms)],
         shown.own_policies?.length > 0 && [t("ownPolicies"), shown.own_policies.map((own, n) => [n > 0 && ", ", ownerLink(own.vm, members)])],
         [t("testRestore"), policy?.prove?.after_backup ? t("afterEachBackup") : policy?.prove ? t("everyTime", { time: duration(policy.prove.every_ms) }) : t("never")],
+        shown.scan_rules?.length > 0 && [t("option.scan-with"), h("a", { href: address("rules") }, shown.scan_rules.join(", "))],
         [t("recovery.objectives"), describeObjectives(shown.objectives)],
         shown.skipped_runs > 0 && [t("skipped"), shown.skipped_runs],
       ]),

@@ -30,12 +30,18 @@ async function isListed(vm) {
   return ask("GET", `/vms/${encodeURIComponent(vm)}`).then(() => true, (error) => error.status !== 404);
 }
 
+/** What a scan has found, and the function that shows it. */
+async function loadScan(/** @type {Api.Job} */ { job_id: scan }) {
+  const [report, { scanReport }] = await Promise.all([ask("GET", `/scans/${scan}`), import("../scan-report.js")]);
+  return () => scanReport(report);
+}
+
 export const job = definePage("job", {
-  topics: ["jobs"],
+  topics: ["jobs", "findings"],
   async load({ job: wanted }) {
     const [found, timeline] = await Promise.all([ask("GET", `/jobs/${encodeURIComponent(wanted)}`), loadTimeline(wanted)]);
     const tested = found.job.type === "test_restore" && !isOpen(found.job) && (await ask("GET", `/vms/${encodeURIComponent(found.job.vm)}`).catch(() => ({}))).vm;
-    return { ...found, timeline, isListed: await isListed(found.job.restored_vm), tested };
+    return { ...found, timeline, isListed: await isListed(found.job.restored_vm), tested, scanReport: found.job.scan && (await loadScan(found.job)) };
   },
   job(data, news) {
     if (data.job.job_id !== news.job_id) return false;
@@ -47,7 +53,7 @@ export const job = definePage("job", {
     });
     return true;
   },
-  render({ job: shown, timeline, isListed: hasLink, tested }) {
+  render({ job: shown, timeline, isListed: hasLink, tested, scanReport }) {
     const isBackup = shown.kind === "backup";
     const remarks = shown.reasons.filter((reason) => !shown.warnings.includes(reason));
     const rates = rateChart(timeline.samples, shown.attempts);
@@ -57,7 +63,7 @@ export const job = definePage("job", {
       h("div", { class: "job-status" }, jobProgress(shown), verdict(shown)),
       notices(shown, hasLink).map((content) => h("div", { class: "notice" }, h("p", null, content))),
       facts([
-        [t("host"), jobHosts(shown).join(" → ") || t("none")],
+        !shown.scan && [t("host"), jobHosts(shown).join(" → ") || t("none")],
         shown.point_id && [t("pointToUse"), pointOf(shown)],
         shown.starts_vm !== null && [t("job.power"), powerOf(shown)],
         [t("started"), instant(shown.created_unix_ms)],
@@ -70,6 +76,7 @@ export const job = definePage("job", {
         ["Id", id(shown.job_id)],
       ]),
       remarks.length > 0 && h("p", { class: "quiet" }, prose(remarks.join("; "))),
+      scanReport?.(),
       shown.outline && card(t("plan"), restoreOutline(shown.outline)),
       h("div", { class: "cards halves" }, shown.attempts.length > 0 && card(t("job.steps"), steps(shown, timeline)), rates && card(t("job.rate"), rates), picture && card(t("screen"), picture)),
       card(t("job.log"), log(shown, timeline)),

@@ -11,7 +11,7 @@ import { t, word } from "../texts.js";
 import { backUpAll } from "../vm-actions.js";
 
 const ROWS = 100;
-const KINDS = ["backup", "rollback", "restore", "instant_recovery", "test_restore", "file_restore", "disk_restore", "standby", "failover", "copy", "retrieval", "verification", "maintenance", "garbage_collection", "cleanup"];
+const KINDS = ["backup", "rollback", "restore", "instant_recovery", "test_restore", "file_restore", "disk_restore", "standby", "failover", "copy", "retrieval", "verification", "scan", "maintenance", "garbage_collection", "cleanup"];
 
 function actions(/** @type {Api.Job[]} */ selected) {
   const running = selected.filter(mayCancel);

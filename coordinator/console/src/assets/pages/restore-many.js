@@ -7,7 +7,7 @@ import { groupPath } from "../group-path.js";
 import { day, relative } from "../format.js";
 import { livePlan } from "../live-plan.js";
 import { action, badge, failure, field, folded, option, pageTitle, prose, say } from "../parts.js";
-import { pointSelect, withAllPoints } from "../point-parts.js";
+import { defaultPoint, loadPoints, pointSelect } from "../point-choice.js";
 import { TYPING_PAUSE_MS, hostNames, input, placementChoices, planCard } from "../restore-form.js";
 import { planOfMany, rowSummary } from "../restore-plan.js";
 import { discardChoice, pointDoubt, riskChoices } from "../restore-risks.js";
@@ -49,11 +49,13 @@ function choices(/** @type {Api.Host[]} */ hosts, first, /** @type {ManyParamete
 
   const before = input("datetime-local", "before", null, { step: 1, value: localTime(parameters.before) });
   const beforeMs = () => Math.max(0, new Date(before.value).getTime() || 0);
-  const beforeChange = input("checkbox", "before_change", null, { checked: parameters.before_change === "true" });
-  let isChangeDecided = parameters.before_change !== "";
-  beforeChange.addEventListener("input", () => (isChangeDecided = true));
+  const beforeChange = goBackChoice("before_change", parameters.before_change);
+  const lastClean = goBackChoice("last_clean", parameters.last_clean);
+  // The last clean point also lies before an unusual change.
+  lastClean.box.addEventListener("input", () => (beforeChange.box.checked &&= !lastClean.box.checked));
+  beforeChange.box.addEventListener("input", () => (lastClean.box.checked &&= !beforeChange.box.checked));
   // These choose the points anew.
-  for (const control of [...places, before, beforeChange]) control.addEventListener("input", () => points.clear());
+  for (const control of [...places, before, beforeChange.box, lastClean.box]) control.addEventListener("input", () => points.clear());
 
   const start = input("checkbox", "start", "power-on", { checked: parameters.start });
   const hostBox = (value) => input("checkbox", "host", null, { value, checked: parameters.host.includes(value) });
@@ -67,7 +69,8 @@ function choices(/** @type {Api.Host[]} */ hosts, first, /** @type {ManyParamete
     vms: [...ticked].map((vm) => ({ vm, point_id: points.get(vm) ?? "" })),
     hosts: chosenHosts(),
     before_unix_ms: beforeMs(),
-    before_change: beforeChange.checked,
+    before_change: beforeChange.box.checked,
+    last_clean: lastClean.box.checked,
     options: {
       power_on: start.checked,
       ...placement.read(place() === "copy"),
@@ -91,14 +94,15 @@ function choices(/** @type {Api.Host[]} */ hosts, first, /** @type {ManyParamete
       host: chosenHosts(),
       start: start.checked,
       before: beforeMs(),
-      before_change: isChangeDecided ? String(beforeChange.checked) : "",
+      before_change: beforeChange.decision(),
+      last_clean: lastClean.decision(),
     });
   };
-  /** Gives whether that is a change. A person's own decision stands. */
-  const goBeforeChange = () => {
-    if (isChangeDecided) return false;
-    beforeChange.click();
-    return true;
+  /** Ticks the box that the plan asks for. Gives whether that is a change. */
+  const goBack = (/** @type {Api.PlannedRestore[]} */ rows) => {
+    const isAsked = ({ box }) => rows.some((row) => row.risk_options.includes(box.name));
+    if (lastClean.box.checked) return false;
+    return [lastClean, beforeChange].some((choice) => isAsked(choice) && choice.propose());
   };
 
   const hostList = h("div", { class: "chips" }, hostBoxes.map((box) => h("label", null, box, box.value)));
@@ -110,14 +114,29 @@ function choices(/** @type {Api.Host[]} */ hosts, first, /** @type {ManyParamete
     h("div", { class: "choices", role: "radiogroup", "aria-label": t("where") }, placeOptions),
     namesField,
     field(t("restore.before", { zone: Intl.DateTimeFormat().resolvedOptions().timeZone }), before),
-    option(beforeChange, t("restore.beforeChange")),
+    option(lastClean.box, t("option.last-clean"), t("restore.lastClean")),
+    option(beforeChange.box, t("restore.beforeChange")),
     option(start, t("restore.startAll")),
     folded(t("advanced"), h("fieldset", null, h("legend", null, t("restore.hosts")), hostList), placement.labels, discard.label),
   );
-  return { panel, ticked, points, risks, place, read, update, goBeforeChange };
+  return { panel, ticked, points, risks, place, read, update, goBack };
 }
 
-function form(/** @type {ReturnType<typeof choices>} */ { panel, ticked, points, risks, place, read, update, goBeforeChange }) {
+/** A box that the page ticks when the plan asks for it. A person's own decision stands; the address has it as "true" or "false". */
+function goBackChoice(name, remembered) {
+  const box = input("checkbox", name, null, { checked: remembered === "true" });
+  let isDecided = remembered !== "";
+  box.addEventListener("input", () => (isDecided = true));
+
+  const propose = () => {
+    if (isDecided) return false;
+    box.click();
+    return true;
+  };
+  return { box, propose, decision: () => (isDecided ? String(box.checked) : "") };
+}
+
+function form(/** @type {ReturnType<typeof choices>} */ { panel, ticked, points, risks, place, read, update, goBack }) {
   const plan = h("div", { "aria-live": "polite" });
   const refused = h("div", { class: "refused" });
   const button = h("button", { type: "submit" }, t("restore.startMany", { n: 0 }));
@@ -130,8 +149,8 @@ function form(/** @type {ReturnType<typeof choices>} */ { panel, ticked, points,
       if (!plan.isConnected || currentRoute().route.page !== "restoreMany") return;
 
       const rows = answer?.plan.restores ?? [];
-      // Otherwise the plan would replace the healthy VMs, and leave the encrypted ones.
-      if (rows.some((row) => row.risk_options.includes("before_change")) && goBeforeChange()) return;
+      // Otherwise the plan would replace the healthy VMs, and leave the encrypted or infected ones.
+      if (goBack(rows)) return;
 
       // A VM that exists gets new backups, perhaps of the damage. They must not take the place of these points.
       const due = rows.filter(isDue);
@@ -212,11 +231,11 @@ function confirmReplacement(/** @type {Api.PlannedRestore[]} */ rows) {
 
 /** Gives the id of a point, or false. */
 async function choosePoint(/** @type {Api.PlannedRestore} */ row, chosen) {
-  const details = await withAllPoints(await ask("GET", `/vms/${encodeURIComponent(row.vm)}`));
+  const details = await loadPoints(row.vm);
   if (details.points.length === 0) throw new Error(t("noPoints"));
 
-  const first = chosen ?? row.point?.point_id ?? details.safer_point_id ?? details.latest_point_id;
-  const point = pointSelect([...details.points, ...details.ways_back], first);
+  const first = chosen ?? row.point?.point_id ?? defaultPoint(details);
+  const point = pointSelect([...details.points, ...details.ways_back], first, details.lastClean);
   const content = [pointDoubt(details), field(t("pointToUse"), point)];
   return dialog({ title: row.vm_name, content, yes: t("restore.usePoint"), submit: () => point.value });
 }
@@ -240,5 +259,6 @@ function localTime(at) {
 
 function remark(/** @type {Api.Vm} */ vm) {
   const age = vm.last_point_unix_ms ? relative(vm.last_point_unix_ms) : t("noPoints");
-  return [age, vm.unusual_change && [" ", badge("bad", t("condition.unusual-change"))]];
+  const threats = [vm.condition === "infected" && t("condition.infected"), vm.unusual_change && t("condition.unusual-change")];
+  return [age, threats.filter(Boolean).map((text) => [" ", badge("bad", text)])];
 }

@@ -3,7 +3,8 @@
 import { ask } from "../api.js";
 import { fill, h } from "../dom.js";
 import { me, pageTitle, unusualChange } from "../parts.js";
-import { pointSelect, restoreTabs, withAllPoints } from "../point-parts.js";
+import { defaultPoint, loadPoints, pointSelect } from "../point-choice.js";
+import { restoreTabs } from "../point-parts.js";
 import { mayRollBack, rollbackButton } from "../remedies.js";
 import { diskForm } from "../restore-disk.js";
 import { pointDoubt } from "../restore-risks.js";
@@ -14,7 +15,7 @@ import "../texts/restore.js";
 
 export const restore = definePage("restore", {
   async load({ vm }) {
-    const [found, hosts] = await Promise.all([ask("GET", `/vms/${encodeURIComponent(vm)}`).then(withAllPoints), ask("GET", "/hosts")]);
+    const [found, hosts] = await Promise.all([loadPoints(vm), ask("GET", "/hosts")]);
     // A way back comes last, so that it is never chosen by default.
     return { ...found, ...hosts, points: [...found.points, ...(found.ways_back ?? [])] };
   },
@@ -32,8 +33,8 @@ export const restore = definePage("restore", {
     }
 
     const mode = points.some((one) => one.actions.includes("restore_vm")) ? parameters.mode : "disk";
-    let chosen = parameters.point || (data.safer_point_id ?? data.latest_point_id);
-    const point = pointSelect(points, chosen);
+    let chosen = parameters.point || defaultPoint(data);
+    const point = pointSelect(points, chosen, data.lastClean);
     const kinds = h("div");
     const keepPoint = () => {
       // A point that no longer exists has no value, and stays in the address.

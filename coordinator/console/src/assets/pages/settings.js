@@ -8,21 +8,12 @@ import { definePage } from "../routes.js";
 import { supportCard } from "../support.js";
 import { table } from "../table.js";
 /** @import { Column } from "../table.js" */
+import { readText } from "../text-file.js";
 import { t, word } from "../texts.js";
 import "../texts/settings.js";
 
-/** Windows PowerShell redirects output as UTF-16. The code page of an ANSI file cannot be told from its bytes. */
-async function decode(file) {
-  const bytes = new Uint8Array(await file.arrayBuffer());
-  try {
-    return new TextDecoder({ 0xff: "utf-16le", 0xfe: "utf-16be" }[bytes[0]] ?? "utf-8", { fatal: true }).decode(bytes);
-  } catch (error) {
-    throw new Error(t("settings.encoding", { file: file.name }), { cause: error });
-  }
-}
-
 async function read(file) {
-  const text = await decode(file);
+  const text = await readText(file);
   try {
     return JSON.parse(text);
   } catch (error) {

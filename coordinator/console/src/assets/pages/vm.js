@@ -8,11 +8,11 @@ import { filter } from "../filters.js";
 import { bytes, date, day, instant, moment, relative } from "../format.js";
 import { jobTable, updateJob } from "../job-parts.js";
 import { action, backUp, badge, card, condition, empty, facts, failure, filesLink, id, kindTag, may, me, menu, offers, pageTitle, problem, restoreLink, streamLink, unusualChange, vmProblem, when } from "../parts.js";
-import { hold, lock, remove, undelete } from "../point-actions.js";
 import { diskName, doubtTags, omissions, pointLabel, screenshot, withAllPoints } from "../point-parts.js";
 import { failOver, mayRollBack, rollbackButton } from "../remedies.js";
 /** @import { PARAMETERS } from "../parameters.js" */
 import { address, definePage } from "../routes.js";
+import { changesLink, markButton, scanButton, scanState } from "../scan-parts.js";
 import { selectionIn } from "../selection.js";
 import { vmRecovery } from "../recovery.js";
 import { loadStatistics, statistics } from "../statistics.js";
@@ -21,11 +21,16 @@ import { table } from "../table.js";
 import { t, word } from "../texts.js";
 import "../texts/standbys.js";
 import "../texts/vm.js";
+import { findingNotice, loadFindings, timelineCard } from "../timeline-card.js";
 import { addToGroup, backUpAll, clearChange, excludeDisk, forget, includeDisk, pauseAll, release, testRestore, verify } from "../vm-actions.js";
 import { windowCard } from "../windows.js";
 
 const POINT_ROWS = 15;
 const JOB_ROWS = 8;
+
+/** A function of point-actions.js, which is fetched when it is needed. */
+const pointAction = (name) => async (/** @type {Api.RecoveryPoint[]} */ points) => (await import("../point-actions.js"))[name](points);
+const [hold, lock, remove, undelete] = ["hold", "lock", "remove", "undelete"].map(pointAction);
 
 /** Its standby, and whether that should start because the VM or its host is gone. Scoped users see no standbys. */
 async function loadStandby(/** @type {Api.Vm} */ found) {
@@ -50,12 +55,12 @@ async function loadRetention(wanted) {
 }
 
 export const vm = definePage("vm", {
-  topics: ["vms", "points", "jobs", "groups", "targets", "hosts", "standbys"],
-  async load({ vm: wanted, day: chosen, back, all, selected }) {
-    const [newest, numbers, retention] = await Promise.all([ask("GET", `/vms/${encodeURIComponent(wanted)}`), loadStatistics({ vm: wanted }), loadRetention(wanted)]);
-    const reachesBack = all || chosen || back > 0 || !new Set(selected).isSubsetOf(new Set(newest.points.map((point) => point.point_id)));
+  topics: ["vms", "points", "findings", "jobs", "groups", "targets", "hosts", "standbys"],
+  async load({ vm: wanted, point: onLine, day: chosen, back, all, selected }) {
+    const [newest, numbers, retention, findings] = await Promise.all([ask("GET", `/vms/${encodeURIComponent(wanted)}`), loadStatistics({ vm: wanted }), loadRetention(wanted), loadFindings(wanted)]);
+    const reachesBack = all || chosen || back > 0 || !new Set([...selected, onLine].filter(Boolean)).isSubsetOf(new Set(newest.points.map((point) => point.point_id)));
     const details = reachesBack ? await withAllPoints(newest) : newest;
-    return { ...details, ...numbers, ...retention, ...(await loadStandby(details.vm)) };
+    return { ...details, ...numbers, ...retention, ...findings, ...(await loadStandby(details.vm)) };
   },
   job: (data, news) => updateJob(data.jobs, news),
   render(data, parameters) {
@@ -65,10 +70,12 @@ export const vm = definePage("vm", {
     const hasDisks = found && found.disks.length + found.excluded_disks.length > 0;
     const onlyDisk = found?.disks.length === 1 && found.excluded_disks.length === 0 && found.disks[0];
     const replays = offers(found, "replay_log");
+    const hasFiles = points.some((point) => offers(point, "restore_files"));
     const present = found && !["gone", "off"].includes(found.condition);
     return [
-      pageTitle([name, found && kindTag(found), " ", found && condition(found)], data.failsOver && failOver(found.vm, "primary"), recoveryButtons(data, parameters), offers(found, "back_up") && backUp(wanted), testButton(found), moreMenu(data, parameters, present)),
-      found?.unusual_change && changeNotice(found),
+      pageTitle([name, found && kindTag(found), " ", found && condition(found)], data.failsOver && failOver(found.vm, "primary"), recoveryButtons(data, parameters), hasFiles && scanButton({ vm: wanted }, name), offers(found, "back_up") && backUp(wanted), testButton(found), moreMenu(data, parameters, present)),
+      findingNotice(data, wanted),
+      found?.unusual_change && changeNotice(found, points[0]),
       found?.unassessed_point_id && !found.unusual_change && uncheckedNotice(found),
       found?.condition_why && h("div", { class: "notice plain" }, vmProblem(found)),
       found &&
@@ -85,6 +92,7 @@ export const vm = definePage("vm", {
         ]),
       points.length > 0 && !replays && wayBack(found ?? points[0], parameters.selected.length === 1 ? parameters.selected[0] : (data.latest_point_id ?? points[0].point_id), name),
       found && vmRecovery(found),
+      hasFiles && timelineCard(data, parameters),
       found && windowCard(found),
       h("div", { class: "cards" }, points.length > 0 && calendarCard(data, parameters), hasDisks && !onlyDisk && diskCard(found, offers(found, "exclude_disk")), found?.proof && (found.proof.result === "failed" || screenshot(found)) && testCard(found)),
       points.length === 0 && empty(t("noPoints"), t("noPointsNext")),
@@ -124,10 +132,10 @@ function wayBack(/** @type {Api.Vm | Api.RecoveryPoint} */ subject, point, name)
   return ways.length > 0 && h("div", { class: "notice plain" }, ways.map(([, text, command]) => h("p", null, text, " ", h("code", null, command))));
 }
 
-function changeNotice(/** @type {Api.Vm} */ vm) {
+function changeNotice(/** @type {Api.Vm} */ vm, /** @type {Api.RecoveryPoint} */ newest) {
   const { vm: key, unusual_change: change } = vm;
   const restoreHeld = may("restore-operator") && h("a", { class: "button", href: address("restore", { vm: key, point: change.held_point_id }) }, t("vm.restoreHeld"));
-  return unusualChange(change, { next: t("vm.checkFiles"), actions: [mayRollBack(vm) && rollbackButton(key, change.held_point_id), restoreHeld, may("admin") && action(t("clearChange"), () => clearChange(key))] });
+  return unusualChange(change, { next: t(change.deletion ? "vm.checkDeletion" : "vm.checkFiles"), actions: [newest && changesLink(key, newest, change.held_point_id), mayRollBack(vm) && rollbackButton(key, change.held_point_id), restoreHeld, may("admin") && action(t("clearChange"), () => clearChange(key))] });
 }
 
 function uncheckedNotice(/** @type {Api.Vm} */ { vm: key, assessment_failure: reason }) {
@@ -187,7 +195,7 @@ function testCard(/** @type {Api.Vm} */ found) {
   );
 }
 
-function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPoint> }} */ { vm: found, points, total_points, kept }, /** @type {typeof PARAMETERS.vm} */ parameters) {
+function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPoint>, findings: Api.Finding[], findingError?: Error }} */ { vm: found, points, total_points, kept, findings, findingError }, /** @type {typeof PARAMETERS.vm} */ parameters) {
   const { vm: wanted, day: chosen } = parameters;
   const listed = chosen ? points.filter((point) => day(point.taken_unix_ms) === chosen) : parameters.all ? points : points.slice(0, POINT_ROWS);
   const isHeld = (point) => Boolean(kept.get(point.point_id)?.held_by);
@@ -196,7 +204,9 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
     !me.scoped && action(t("verify"), () => verify(selected)),
     selected.length === 1 && mayRollBack(found) && rollbackButton(wanted, selected[0].point_id),
     selected.length === 1 && offers(selected[0], "test_restore") && may("restore-operator") && !me.scoped && action(t("testRestore"), () => testRestore({ vms: [{ point_id: selected[0].point_id }] }, { mayBoot: offers(selected[0], "boot_test") })),
+    selected.length === 2 && changesBetween(wanted, selected),
     may("admin") && [
+      offers(selected[0], "restore_files") && markButton(selected),
       !selected.every(isHeld) && action(t("action.hold"), () => hold(selected.filter((point) => !isHeld(point)))),
       selected.some(isHeld) && action(t("remedy.release"), () => release(selected.filter(isHeld))),
       action(t("action.lock"), () => lock(selected)),
@@ -207,7 +217,7 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
   const columns = [
     { title: t("taken"), main: true, sort: (point) => point.taken_unix_ms, cell: (point) => h("span", { class: "whole", title: relative(point.taken_unix_ms) }, instant(point.taken_unix_ms)) },
     offers(points[0], "restore_disk") && { title: t("kind"), sort: (point) => point.kind, cell: (point) => `${word("backup", point.kind)}, ${word("level", point.consistency)}` },
-    { title: t("state"), text: true, cell: (point) => pointState(point, kept.get(point.point_id)) },
+    { title: t("state"), text: true, cell: (point) => [pointState(point, kept.get(point.point_id)), !findingError && scanTag(scanState(point, findings))] },
     { title: t("read"), number: true, minor: true, sort: (point) => point.stats?.read_bytes ?? 0, cell: (point) => bytes(point.stats?.read_bytes) },
     { title: t("host"), minor: true, cell: (point) => point.hosts.join(" → ") },
     { title: "Id", minor: true, cell: (point) => id(point.point_id) },
@@ -219,6 +229,11 @@ function pointCard(/** @type {Api.VmDetails & { kept: Map<string, Api.RetainedPo
     table(columns, listed, { label: t("vm.points"), key: (point) => point.point_id, name: pointLabel, selection, actions: may(me.scoped ? "restore-operator" : "operator") && actions }),
     listed.length < total_points && h("p", null, h("button", { type: "button", class: "flat", onclick: () => filter(parameters, { day: "", all: true }) }, t("showAll", { n: total_points }))),
   );
+}
+
+function changesBetween(vm, /** @type {Api.RecoveryPoint[]} */ pair) {
+  const [earlier, later] = pair.toSorted((first, second) => first.taken_unix_ms - second.taken_unix_ms);
+  return changesLink(vm, later, earlier.point_id);
 }
 
 /** The states that rollbacks and replacements have discarded. */
@@ -248,6 +263,7 @@ function pointState(/** @type {Api.RecoveryPoint} */ point, /** @type {Api.Retai
   const holder = kept ? [kept.held_by, kept.held_why].filter(Boolean).join(": ") : !point.hold_is_lock && point.hold;
   const tags = [
     doubtTags(point),
+    point.mark?.mark === "clean" && tag(t("flag.vouched"), point.mark.reason),
     holder && tag(t("vm.held"), holder),
     kept?.locked_until_unix_ms > Date.now() && tag(t("vm.lockedUntil", { day: date(kept.locked_until_unix_ms) })),
     kept?.state === "expires" && tag(t("vm.expires")),
@@ -257,6 +273,12 @@ function pointState(/** @type {Api.RecoveryPoint} */ point, /** @type {Api.Retai
     point.stats?.excluded_bytes > 0 && tag(t("excluded", { bytes: bytes(point.stats.excluded_bytes) })),
   ];
   return [faults.filter(Boolean).map((fault) => problem({ level: "bad", ...fault })), flaws.map((what) => problem({ level: "warn", what })), tags];
+}
+
+/** The other states are among a point's doubts, or are not worth a word. */
+function scanTag(state) {
+  if (state === "clean") return h("span", { class: "tag good" }, `✓ ${t("scanState.clean")}`);
+  return state === "partial" && h("span", { class: "tag" }, `◐ ${t("scanState.partial")}`);
 }
 
 function deletedCard(/** @type {Api.RetainedPoint[]} */ deleted, /** @type {typeof PARAMETERS.vm} */ parameters) {

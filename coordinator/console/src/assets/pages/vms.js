@@ -17,7 +17,7 @@ import { addToGroup, backUpAll, pauseAll, testRestore } from "../vm-actions.js";
 const ROWS = 100;
 /** So many fit into a URL. */
 const IDS_PER_CALL = 50;
-const CONDITIONS = ["failing", "never-backed-up", "damaged", "unavailable", "test-failed", "late", "disks-only", "incomplete", "gone", "off", "paused", "no-group", "on-demand", "copy", "restored-copy", "protected"];
+const CONDITIONS = ["infected", "failing", "never-backed-up", "damaged", "unavailable", "test-failed", "late", "disks-only", "incomplete", "gone", "off", "paused", "no-group", "on-demand", "copy", "restored-copy", "protected"];
 
 function actions(/** @type {Api.Vm[]} */ selected) {
   const [runnable, restorable, testable] = ["back_up", "restore_vm", "test_restore"].map((name) => selected.filter((vm) => offers(vm, name)));

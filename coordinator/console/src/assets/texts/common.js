@@ -220,4 +220,9 @@ addTexts({
   help: ["Help", "Hilfe", "帮助"],
   manual: ["Manual", "Handbuch", "手册"],
   manualPage: ["manual: {page}", "Handbuch: {page}", "手册：{page}"],
+  findings: ["Findings", "Funde", "检出项"],
+  changes: ["Changes", "Änderungen", "变更"],
+  "condition.infected": ["Infected", "Infiziert", "已感染"],
+  lastCleanUnknown: ["The last clean point is unknown.", "Der letzte saubere Punkt ist unbekannt.", "最后一个干净的恢复点未知。"],
+  massDeletion: ["Unusual change: {deleted} of the {n} files of a folder were deleted. The last recovery point before that, of {time}, is held.", "Ungewöhnliche Änderung: {deleted} der {n} Dateien eines Ordners wurden gelöscht. Der letzte Wiederherstellungspunkt davor, vom {time}, wird aufbewahrt.", "异常变更：某文件夹的 {n} 个文件中有 {deleted} 个被删除。此前最后一个恢复点（{time}）已被保留。"],
 });

@@ -24,4 +24,5 @@ addTexts({
   "lost.consistency": ["The minimum consistency is lower", "Die Mindestkonsistenz ist geringer", "最低一致性级别降低"],
   "loss.points": ["{vm} loses {n} {n|recovery point|recovery points}", "{vm} verliert {n} {n|Wiederherstellungspunkt|Wiederherstellungspunkte}", "{vm} 将失去 {n} 个恢复点"],
   "loss.copies": ["{vm} loses {n} {n|copy|copies} on {target}", "{vm} verliert {n} {n|Kopie|Kopien} auf {target}", "{vm} 将失去 {target} 上的 {n} 个副本"],
+  "lost.scans": ["New recovery points are no longer scanned with some rules", "Neue Wiederherstellungspunkte werden mit manchen Regeln nicht mehr gescannt", "新的恢复点不再使用某些规则扫描"],
 });

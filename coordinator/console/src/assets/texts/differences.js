@@ -118,4 +118,13 @@ addTexts({
   "fact.changed_unix_ms": ["changed", "geändert", "更改时间"],
   "fact.released_points": ["Released recovery points", "Freigegebene Wiederherstellungspunkte", "将释放的恢复点"],
   "fact.marked_points": ["Points marked as suspect", "Als verdächtig markierte Punkte", "标记为可疑的恢复点"],
+  "fact.open_findings": ["Open findings afterwards", "Offene Funde danach", "此后未处理的检出项"],
+  "fact.last_clean": ["Last clean point afterwards", "Letzter sauberer Punkt danach", "此后最后一个干净的恢复点"],
+  "fact.releases_points": [
+    "Lets retention remove points",
+    "Lässt die Aufbewahrungsregel Punkte entfernen",
+    "允许保留策略删除恢复点",
+  ],
+  "fact.mark": ["Present mark", "Jetzige Markierung", "当前标记"],
+  "fact.scan_rules": ["Rules that scan new points", "Regeln, die neue Punkte scannen", "扫描新恢复点的规则"],
 });

@@ -118,4 +118,5 @@ addTexts({
   "policy.reset": ["Use the options of the group again", "Wieder die Optionen der Gruppe verwenden", "恢复使用组的选项"],
   "policy.notSaved": ["Nothing was saved.", "Nichts wurde gespeichert.", "未保存任何内容。"],
   "policy.saved": ["The options are saved.", "Die Optionen sind gespeichert.", "选项已保存。"],
+  "form.noRules": ["No rules are stored yet. Add them under Findings.", "Noch sind keine Regeln gespeichert. Fügen Sie sie unter „Funde“ hinzu.", "尚未保存规则。请在“检出项”中添加。"],
 });

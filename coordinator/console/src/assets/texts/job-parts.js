@@ -67,4 +67,6 @@ addTexts({
   "job.cancelsSwitch": ["This cancels the whole failover or failback.", "Dies bricht das ganze Failover oder Failback ab.", "这将取消整个故障转移或故障恢复。"],
   "job.cancelled": ["Cancelled", "Abgebrochen", "已取消"],
   "job.leftovers": ["The job has not cleaned up on its host yet. Outrider keeps trying.", "Der Auftrag hat auf seinem Host noch nicht aufgeräumt. Outrider versucht es weiter.", "该任务尚未在其主机上完成清理。Outrider 会继续尝试。"],
+  "type.scan": ["Scan", "Scan", "扫描"],
+  scanProgress: ["{done} of {n} {n|point|points}", "{done} von {n} {n|Punkt|Punkten}", "{done}/{n} 个恢复点"],
 });

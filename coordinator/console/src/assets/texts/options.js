@@ -46,4 +46,15 @@ addTexts({
   "option.test-restore-host": ["Host for test restores", "Host für Testwiederherstellungen", "测试恢复所用主机"],
   "option.to-host": ["Host", "Host", "主机"],
   "option.unplanned": ["Unplanned failover", "Ungeplantes Failover", "计划外故障转移"],
+  "option.last-clean": ["Last clean point", "Letzter sauberer Punkt", "最后一个干净的恢复点"],
+  "option.accept-infected": [
+    "Use an infected point, with what an intruder has left in it",
+    "Infizierten Punkt verwenden, samt dem, was ein Angreifer darin hinterlassen hat",
+    "使用已感染的恢复点，包括入侵者留在其中的内容",
+  ],
+  "option.scan-with": [
+    "Scan each new recovery point with",
+    "Jeden neuen Wiederherstellungspunkt scannen mit",
+    "扫描每个新恢复点所用的规则",
+  ],
 });

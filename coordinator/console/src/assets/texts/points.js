@@ -26,4 +26,8 @@ addTexts({
   "doubt.suspect": ["Suspect", "Verdächtig", "可疑"],
   "doubt.failed-check": ["Failed a check", "Prüfung nicht bestanden", "未通过检查"],
   "doubt.incomplete": ["Incomplete", "Unvollständig", "不完整"],
+  "doubt.infected": ["Infected", "Infiziert", "已感染"],
+  "doubt.marked-suspect": ["Marked as suspect", "Als verdächtig markiert", "已标记为可疑"],
+  "doubt.follows-finding": ["Follows an infected point", "Folgt auf einen infizierten Punkt", "位于已感染的恢复点之后"],
+  choosePoint: ["Choose a recovery point", "Wiederherstellungspunkt wählen", "请选择恢复点"],
 });

@@ -129,4 +129,5 @@ addTexts({
   planTime: ["Takes about {time}, as the last restores did", "Dauert etwa {time}, wie die letzten Wiederherstellungen", "按最近的恢复速度，大约需要 {time}"],
   planChecks: ["The host checks version, network and space before it writes anything.", "Der Host prüft Version, Netzwerk und Platz, bevor er etwas schreibt.", "主机在写入之前会检查版本、网络和空间。"],
   startRestore: ["Restore", "Wiederherstellen", "恢复"],
+  "restore.lastClean": ["After a finding, a suspect point or an unusual change, use the last clean point. No other VM is replaced", "Nach einem Fund, einem verdächtigen Punkt oder einer ungewöhnlichen Änderung den letzten sauberen Punkt verwenden. Keine andere VM wird ersetzt", "若有检出项、可疑恢复点或异常变更，使用最后一个干净的恢复点。不替换其他虚拟机"],
 });

@@ -6,7 +6,6 @@ addTexts({
   "settings.what": ["Groups, targets, copy policies and receivers, without passwords and keys. Applying them removes nothing.", "Gruppen, Ziele, Kopierrichtlinien und Empfänger, ohne Passwörter und Schlüssel. Das Anwenden entfernt nichts.", "组、目标、复制策略和接收方，不含密码和密钥。应用时不会删除任何内容。"],
   "settings.fromFile": ["Apply a file", "Eine Datei anwenden", "应用文件"],
   "settings.file": ["Exported settings; a preview comes first", "Exportierte Einstellungen; zuerst kommt eine Vorschau", "导出的设置；将先显示预览"],
-  "settings.encoding": ["{file} is neither UTF-8 nor UTF-16, so its names could be misread. Save it as UTF-8, and choose it again.", "{file} ist weder UTF-8 noch UTF-16, daher könnten Namen falsch gelesen werden. Speichern Sie die Datei als UTF-8 und wählen Sie sie erneut.", "{file} 既不是 UTF-8 也不是 UTF-16，其中的名称可能被误读。请另存为 UTF-8 后重新选择。"],
   "settings.invalid": ["{file} is not JSON ({why}). Choose a file of exported settings.", "{file} ist kein JSON ({why}). Wählen Sie eine Datei mit exportierten Einstellungen.", "{file} 不是 JSON（{why}）。请选择导出的设置文件。"],
   "settings.longLock": ["Accept locks of more than 400 days", "Sperren von mehr als 400 Tagen in Kauf nehmen", "接受超过 400 天的锁定"],
   "settings.apply": ["Apply these changes", "Diese Änderungen anwenden", "应用这些更改"],

@@ -54,4 +54,5 @@ addTexts({
   unproven: ["made after a host crash, not yet fully compared", "nach einem Absturz des Hosts entstanden, noch nicht als Ganzes verglichen", "在主机崩溃后创建，尚未完整比对"],
   excluded: ["{bytes} of page files left out", "{bytes} Auslagerungsdateien ausgelassen", "略过 {bytes} 的页面文件"],
   notProven: ["No test restore passed", "Kein Test bestanden", "未通过测试恢复"],
+  "vm.checkDeletion": ["See which files are gone. If that was not intended, restore the held point.", "Sehen Sie nach, welche Dateien fehlen. War das nicht beabsichtigt, stellen Sie den aufbewahrten Punkt wieder her.", "请查看哪些文件已消失。如果并非有意删除，请恢复被保留的恢复点。"],
 });

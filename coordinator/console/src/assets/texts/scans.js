@@ -1,0 +1,106 @@
+// The texts of scans and of their rules.
+
+import { addTexts } from "../texts.js";
+
+addTexts({
+  "scan.title": ["Scan {name}", "{name} scannen", "扫描 {name}"],
+  "scan.pointNote": [
+    "The scan reads the files of this recovery point.",
+    "Der Scan liest die Dateien dieses Wiederherstellungspunkts.",
+    "扫描将读取此恢复点中的文件。",
+  ],
+  "scan.allNote": [
+    "The scan covers all recovery points, and reads each version of a file once.",
+    "Der Scan umfasst alle Wiederherstellungspunkte und liest jede Version einer Datei einmal.",
+    "扫描涵盖所有恢复点，每个文件版本只读取一次。",
+  ],
+  "scan.newestOnly": ["Only the newest point", "Nur den neuesten Punkt", "仅最新的恢复点"],
+  "scan.again": [
+    "Also points that these rules have scanned before",
+    "Auch Punkte, die diese Regeln schon gescannt haben",
+    "也扫描这些规则已扫描过的恢复点",
+  ],
+  "scan.start": ["Start the scan", "Scan starten", "开始扫描"],
+  "scan.jobs": ["Scans", "Scans", "扫描任务"],
+  "scan.clean": [
+    "{n} recovery {n|point was|points were} read completely, without an open finding of these rules.",
+    "{n} {n|Wiederherstellungspunkt wurde|Wiederherstellungspunkte wurden} vollständig gelesen, ohne offenen Fund dieser Regeln.",
+    "已完整读取 {n} 个恢复点，这些规则没有未处理的检出项。",
+  ],
+  "scan.rules": ["Rules", "Regeln", "规则"],
+  "scan.reused": ["Scanned before", "Schon früher gescannt", "此前已扫描"],
+  "scan.scanned": ["Scanned", "Gescannt", "已扫描"],
+  "scan.files": ["{n} {n|file|files}, {bytes}", "{n} {n|Datei|Dateien}, {bytes}", "{n} 个文件，{bytes}"],
+  "scan.dismissed": ["Dismissed findings", "Verworfene Funde", "已忽略的检出项"],
+  "scan.unreadNote": [
+    "What was not read is not known to be clean.",
+    "Was nicht gelesen wurde, ist nicht als sauber bekannt.",
+    "未读取的内容不能视为干净。",
+  ],
+  "scan.notWhole": ["Not read completely", "Nicht ganz gelesen", "未完整读取"],
+  "scan.wholePoint": ["The whole recovery point", "Der ganze Wiederherstellungspunkt", "整个恢复点"],
+  "scan.hiddenPath": ["A volume, a folder or a file", "Ein Volume, ein Ordner oder eine Datei", "某个卷、文件夹或文件"],
+  "scan.skipped": ["Not scanned", "Nicht gescannt", "未扫描"],
+  rules: ["Stored rules", "Gespeicherte Regeln", "已保存的规则"],
+  "rules.files": ["Files of rules", "Regeldateien", "规则文件"],
+  "rules.filesHint": [
+    "YARA rules, lists of hashes, or lists of file names.",
+    "YARA-Regeln, Listen von Hashes oder Listen von Dateinamen.",
+    "YARA 规则、哈希列表或文件名列表。",
+  ],
+  "rules.folder": ["A folder of YARA rules", "Ein Ordner mit YARA-Regeln", "包含 YARA 规则的文件夹"],
+  "rules.inFolder": [
+    "{n} of {total} {total|file|files} taken. Choose lists of hashes or names as files.",
+    "{n} von {total} {total|Datei|Dateien} übernommen. Wählen Sie Listen von Hashes oder Namen als Dateien.",
+    "已采用 {total} 个文件中的 {n} 个。哈希或名称列表请作为文件选择。",
+  ],
+  "rules.emptyFolder": [
+    "The folder has no file that ends with .yar, .yara, .rule or .rules. Choose another folder.",
+    "Der Ordner hat keine Datei mit der Endung .yar, .yara, .rule oder .rules. Wählen Sie einen anderen Ordner.",
+    "该文件夹中没有以 .yar、.yara、.rule 或 .rules 结尾的文件。请选择其他文件夹。",
+  ],
+  "rules.typed": [
+    "Or type names, hashes or a rule",
+    "Oder Namen, Hashes oder eine Regel eingeben",
+    "或输入名称、哈希或规则",
+  ],
+  "rules.typedName": ["typed text", "eingegebener Text", "输入的文本"],
+  "rules.tooLarge": [
+    "Rules may have up to {n} files and {bytes}. Choose fewer of them.",
+    "Regeln dürfen bis zu {n} Dateien und {bytes} umfassen. Wählen Sie weniger aus.",
+    "规则最多可包含 {n} 个文件、{bytes}。请减少所选内容。",
+  ],
+  "rules.add": ["Add rules", "Regeln hinzufügen", "添加规则"],
+  "rules.none": ["No rules are stored yet", "Noch sind keine Regeln gespeichert", "尚未保存规则"],
+  "rules.noneNext": [
+    "Outrider ships no rules. With stored rules, a group can scan each new recovery point.",
+    "Outrider liefert keine Regeln mit. Mit gespeicherten Regeln kann eine Gruppe jeden neuen Wiederherstellungspunkt scannen.",
+    "Outrider 不附带规则。保存规则后，保护组即可扫描每个新的恢复点。",
+  ],
+  "rules.sources": ["Where to get rules", "Woher Sie Regeln bekommen", "获取规则的途径"],
+  "rules.content": ["Content", "Inhalt", "内容"],
+  "rules.groups": ["Used by groups", "Von Gruppen verwendet", "使用它的保护组"],
+  "rules.storedAt": ["Stored", "Gespeichert", "保存时间"],
+  "rules.yara": ["{n} YARA {n|rule|rules}", "{n} {n|YARA-Regel|YARA-Regeln}", "{n} 条 YARA 规则"],
+  "rules.hashes": ["{n} {n|hash|hashes}", "{n} {n|Hash|Hashes}", "{n} 个哈希"],
+  "rules.names": ["{n} {n|name|names}", "{n} {n|Name|Namen}", "{n} 个名称"],
+  "rules.stored": ["The rules are stored.", "Die Regeln sind gespeichert.", "规则已保存。"],
+  "rules.taken": [
+    "Rules named {name} exist already. Choose another name, or replace them in the list.",
+    "Regeln mit dem Namen {name} gibt es schon. Wählen Sie einen anderen Namen oder ersetzen Sie sie in der Liste.",
+    "名为 {name} 的规则已存在。请另选名称，或在列表中替换。",
+  ],
+  "rules.replace": ["Replace", "Ersetzen", "替换"],
+  "rules.replaceTitle": ["Replace the rules {name}", "Die Regeln {name} ersetzen", "替换规则 {name}"],
+  "rules.replaceNote": [
+    "What you choose takes the place of all their present files. Findings stay.",
+    "Ihre Auswahl tritt an die Stelle aller bisherigen Dateien. Funde bleiben erhalten.",
+    "所选内容将取代其现有的全部文件。检出项会保留。",
+  ],
+  "rules.removeTitle": ["Remove the rules {name}?", "Die Regeln {name} entfernen?", "删除规则 {name}？"],
+  "rules.removeNote": [
+    "To use them again, you need their files. Findings stay.",
+    "Um sie wieder zu verwenden, brauchen Sie ihre Dateien. Funde bleiben erhalten.",
+    "如需再次使用，须重新提供其文件。检出项会保留。",
+  ],
+});
