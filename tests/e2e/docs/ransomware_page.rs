@@ -2,24 +2,71 @@
 //! attack that ends with a new fabric.
 #![cfg(target_os = "linux")]
 
-use outrider_api::BackupKind;
+use outrider_api::{BackupKind, RecoveryPoint};
 use outrider_harness::object_store::{ObjectServer, ServerKind};
-use outrider_lab::Comparison;
+use outrider_lab::{Comparison, DiskSource};
 use outrider_tests::Fabric;
 use outrider_tests::command::{done, text};
-use outrider_tests::fabric::MIB;
 use outrider_tests::process::Process;
 
 use super::guides::plan_with_the_guides_hosts;
 use super::reader::Reader;
-use crate::retention::unusual_change::encrypt;
+use crate::backup::page_files::{as_vhdx, have_tools, run};
+use crate::scans::scene::{STAND_IN, TOOL, write, yara_rule};
 
 const PAGE: &str = "guides/ransomware.md";
+const RUNNING_FABRIC: &str = "If the fabric still runs";
+/// The number of that section's block with the scan, which finds the tool.
+const SCAN_BLOCK: usize = 4;
+const LEDGER_BYTES: usize = 20 << 20;
+
+/// How far the attack has got, in its order.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Day {
+    First,
+    Clean,
+    Infected,
+    Encrypted,
+}
+
+/// An ext4 volume with a ledger.
+fn disk_of(fabric: &Fabric, day: Day) -> DiskSource {
+    const VOLUME_ID: &str = "5ca11ed0-0000-4000-8000-000000000002";
+
+    let mut ledger = vec![b'l'; LEDGER_BYTES];
+    if day == Day::Encrypted {
+        blake3::Hasher::new().finalize_xof().fill(&mut ledger);
+    }
+
+    let folder = tempfile::tempdir_in(fabric.dir()).expect("a folder").keep();
+    let root = folder.join("root");
+    write(&root, "Shares/ledger.csv", ledger);
+    write(&root, "Shares/day.txt", format!("day {}", day as u8));
+    write(&root, "Temp/keep.txt", "the same on each day");
+    if day >= Day::Infected {
+        write(&root, &TOOL[1..], STAND_IN);
+    }
+
+    let image = folder.join("image");
+    run("mke2fs", &["-q", "-t", "ext4", "-U", VOLUME_ID, "-d", text(&root), text(&image), "40M"]);
+    DiskSource::CopyOf(as_vhdx(&folder, &std::fs::read(image).expect("the image")))
+}
+
+async fn back_up(fabric: &Fabric, day: Day) -> RecoveryPoint {
+    fabric.lab.replace_disk("web", 0, disk_of(fabric, day)).await.expect("replaced");
+    let point = fabric.operator.backed_up("web", BackupKind::Full).await;
+
+    done(fabric, &["target", "copy", "cloud", "--wait"]);
+    point
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_commands_of_the_ransomware_page_bring_a_vm_back_in_a_new_fabric() {
     let minio = outrider_prerequisites::cached(ServerKind::Minio.cached_path());
-    let Some(minio) = minio.filter(|_| outrider_prerequisites::have(&["curl"])) else { return };
+    let Some(minio) = minio.filter(|_| outrider_prerequisites::have(&["curl"]) && have_tools())
+    else {
+        return;
+    };
     let server = ObjectServer::start(ServerKind::Minio, &minio).expect("MinIO starts");
     let (url, key) = (server.url(), server.credentials_file());
     let desk = tempfile::tempdir().expect("a folder");
@@ -36,28 +83,32 @@ async fn the_commands_of_the_ransomware_page_bring_a_vm_back_in_a_new_fabric() {
         ),
     ]);
     reader.0.extend(["kit.txt", "new-kit.txt", "drill", "urgent"].map(|name| (name, at(name))));
-    old.vm("web", "hv1", 40 * MIB).await;
+    write(desk.path(), "public-rules/known.yar", yara_rule("known", "another stand-in"));
+    write(desk.path(), "rules.yar", yara_rule("stand_in", STAND_IN));
+    reader.0.extend(["public-rules", "rules.yar"].map(|name| (name, at(name))));
+    old.vm_with("web", "hv1", vec![disk_of(&old, Day::First)]).await;
     done(&old, &["group", "create", "nightly", "--every", "0s", "--vm", "web"]);
     reader.follow(&old, PAGE, "Prepare");
     let first = old.operator.points("web").await.remove(0);
 
     // The last clean point has chunks from before and after a key rotation.
     reader.follow(&old, "operations/keys.md", "Rotate the key");
-    old.write("web", MIB, 2).await;
-    let clean = old.operator.backed_up("web", BackupKind::Incremental).await;
-    done(&old, &["target", "copy", "cloud", "--wait"]);
+    let clean = back_up(&old, Day::Clean).await;
     let from = ["--from", &url, "--credentials", text(&key), "--kit", &at("kit.txt")];
     let listed = done(&old, &[&["point", "list"], &from[..]].concat()).to_string();
     assert!(listed.contains(&first.point_id) && !listed.contains(&clean.point_id), "{listed}");
     reader.0.push(("kit.txt", at("new-kit.txt")));
 
     reader.0.push(("2026-12-24T18:00", jiff::Timestamp::now().to_string()));
-    encrypt(&old, "web", 20 * MIB).await;
-    old.operator.backed_up("web", BackupKind::Incremental).await;
-    done(&old, &["target", "copy", "cloud", "--wait"]);
-    assert!(old.alarm("unusual-change").await.what.contains(&clean.point_id));
+    let infected = back_up(&old, Day::Infected).await;
+    back_up(&old, Day::Encrypted).await;
+    assert!(old.alarm("unusual-change").await.what.contains(&infected.point_id));
+    reader.0.push(("7c1e55d0", infected.point_id));
     reader.0.push(("3f2a91c4", clean.point_id.clone()));
-    reader.follow(&old, PAGE, "If the fabric still runs");
+    reader.follow_blocks(&old, PAGE, RUNNING_FABRIC, 0..SCAN_BLOCK);
+    reader.follow_to_failure(&old, PAGE, RUNNING_FABRIC, SCAN_BLOCK);
+    reader.follow_blocks(&old, PAGE, RUNNING_FABRIC, SCAN_BLOCK + 1..usize::MAX);
+    old.assert_disks_are(&old.seen("web").await, &clean).await;
     old.assert_disks_are(&old.seen("web-clean").await, &clean).await;
 
     // Of the old fabric, only the simulated cluster stays: it knows what the disks held.

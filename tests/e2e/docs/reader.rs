@@ -35,6 +35,19 @@ impl Reader {
         run(fabric, &format!("{page}, {heading}"), &self.commands_of_blocks(page, heading, blocks));
     }
 
+    /// Runs one of these blocks, whose only command must exit with 1.
+    pub(crate) fn follow_to_failure(
+        &self,
+        fabric: &Fabric,
+        page: &str,
+        heading: &str,
+        block: usize,
+    ) {
+        let command = self.commands_of_blocks(page, heading, block..block + 1);
+
+        run(fabric, page, &format!("code=0; {} || code=$?; test $code = 1", command.trim()));
+    }
+
     /// Runs the first command in the page's sentences or tables that begins with these words.
     pub(crate) fn follow_inline(&self, fabric: &Fabric, page: &str, start: &str) {
         let text = read_page(page);
