@@ -22,6 +22,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "standby",
         "target_jobs",
         "targets",
+        "scans",
     ]
     .map(|f| format!("proto/{f}.proto"));
     for file in &files {

@@ -144,6 +144,27 @@ codes! {
     PREVIEW_OUTDATED = "OUT-C-0221", Refused,
         "The request confirms a preview that no longer holds.",
         "This request has changed nothing. Look at a new preview, and confirm that.";
+    RULES_REFUSED = "OUT-C-0261", Refused,
+        "The rules of a scan have an error, exceed a limit, are not stored, or are still in use.",
+        "Correct what the error names. `outrider scan rules list` lists the stored rules.";
+    SCAN_REFUSED = "OUT-C-0262", Refused,
+        "There is nothing to scan, or too much at once.",
+        "Scan recovery points of VMs or machines, in fewer or smaller scans.";
+    SCAN_INCOMPLETE = "OUT-C-0263", Broken,
+        "A scan could not read some recovery points, so they are not known to be clean.",
+        "`outrider scan show SCAN` names them. Remove the cause and scan again; finished points \
+         are not read again.";
+    LAST_CLEAN_UNKNOWN = "OUT-C-0271", Refused,
+        "No recovery point of the VM is known to be its last clean one.",
+        "Scan the point that the error names, vouch for it with `outrider point mark --clean`, or \
+         choose one with --point.";
+    KEPT_FOR_FINDING = "OUT-C-0272", Refused,
+        "The recovery point or its copy may be the last clean one before a finding of a scan.",
+        "Restore the VM first. `outrider scan dismiss` and `outrider point mark --clear` then \
+         release the point.";
+    FINDING_REFUSED = "OUT-C-0273", Refused,
+        "No such finding is known, or a recovery point with an open one was to be marked clean.",
+        "`outrider scan findings --all` lists the findings, and `outrider scan dismiss` ends one.";
     BACKUP_WINDOW_CLOSED = "OUT-N-0121", Retry, "The backup was stopped because its backup window closed.", "Nothing: it continues in the next backup window and does not send again what storage has. If it never finishes, lengthen the window, or turn `--stop-at-end` off.";
     INTERNAL = "OUT-C-9999", Bug, "An internal error occurred.", "Report it with the log of the process named.";
 }

@@ -346,6 +346,8 @@ pub enum Change {
     LogJobs(Box<JobLogUpdate>),
     /// Adds to the history of conditions.
     RecordConditions(crate::conditions::ConditionUpdate),
+    /// Brings the [history of threats](crate::threats) up to date.
+    RecordThreats,
     /// Keeps the report on a month.
     SaveReport {
         month: u32,
@@ -384,6 +386,8 @@ pub enum Change {
         point: PointId,
         reason: String,
     },
+    /// The leader has compared a backup in the background.
+    EndRoutineComparison(Box<crate::points::unusual_change::RoutineResult>),
     /// An operator accepts the point of a pending assessment, and the later ones, without a result.
     AcceptUnassessed {
         vm: VmKey,
@@ -442,6 +446,10 @@ pub enum Change {
     },
     /// Revokes certificates, or accepts them again.
     Revocation(Box<RevocationChange>),
+    /// Records the scan of a recovery point, marks points, or dismisses findings.
+    Findings(Box<crate::findings::FindingChange>),
+    /// Starts, advances or ends scans, or changes the stored rules.
+    Scans(Box<crate::scans::ScanChange>),
 }
 
 /// The result of [`crate::State::apply`].

@@ -76,6 +76,9 @@ pub struct Group {
     pub dropouts: BTreeMap<VmKey, u64>,
     #[serde(default, skip_serializing_if = "RecoveryObjectives::is_empty")]
     pub objectives: RecoveryObjectives,
+    /// The names of the stored rules with which each new recovery point is scanned.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scan_rules: Vec<String>,
 }
 
 impl Group {
@@ -100,6 +103,7 @@ impl Group {
             domain: None,
             dropouts: BTreeMap::new(),
             objectives: RecoveryObjectives::default(),
+            scan_rules: Vec::new(),
         }
     }
 

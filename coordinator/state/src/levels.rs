@@ -24,16 +24,23 @@ pub const FLOOR: u32 = 13;
 pub const LEVEL: u32 = 14;
 
 /// The level of the commands that are new in 0.7.
-const V0_7: u32 = 14;
+pub const V0_7: u32 = 14;
 
 /// The level that all members need for a command.
 pub fn level_of(change: &Change) -> u32 {
     match change {
         Change::Many(all) => highest(all.iter().map(level_of)),
+        Change::Audited(act) if !act.category.is_change() => V0_7,
         Change::Audited(act) => highest(act.change.as_deref().map(level_of)),
         Change::RaiseLevel { level } => highest([*level]),
 
         Change::CreateJob(job) => of_job(job),
+        Change::Findings(_) => V0_7,
+        Change::Offsite(change) if change.change.tells_of_findings() => V0_7,
+        Change::Scans(_) => V0_7,
+        Change::Group(change) if change.sets_scan_rules() => V0_7,
+        Change::RecordThreats => V0_7,
+        Change::EndRoutineComparison(_) => V0_7,
         Change::LogJobs(update) if update.has_job_facts() => V0_7,
         Change::RunGroup { roll_call: Some(_), .. } | Change::RecordRun { .. } => V0_7,
         Change::Prune(batch) if !batch.runs.is_empty() => V0_7,

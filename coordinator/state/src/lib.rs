@@ -12,6 +12,8 @@
 //! | [`groups`] | protection groups, their members, policies and calendars |
 //! | [`jobs`] | jobs, leases, cleanup tasks and statistics |
 //! | [`points`] | recovery points, and what is known about their integrity |
+//! | [`scans`] | scans as jobs, and their rules |
+//! | [`findings`] | what scans have found in them, and the marks of operators |
 //! | [`retention`] | retention policies, holds, locks and deletion |
 //! | [`offsite`] | off-site targets, copy policies and copies |
 //! | [`storage`] | storage nodes and the layout |
@@ -30,6 +32,7 @@ pub mod change;
 pub mod conditions;
 pub mod coordinators;
 pub mod facts;
+pub mod findings;
 #[cfg(any(test, feature = "testing"))]
 pub mod golden;
 pub mod groups;
@@ -47,12 +50,14 @@ mod refusal;
 mod replay;
 pub mod reports;
 pub mod retention;
+pub mod scans;
 pub mod standby;
 pub mod storage;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
 mod tests;
+pub mod threats;
 pub mod workloads;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +66,7 @@ use imbl::OrdMap;
 use outrider_proto::ids::{CleanupTaskId, DomainId, FabricId, GroupId, PointId, VmKey};
 use serde::{Deserialize, Serialize};
 
-use crate::access::audit::{AuditEntry, AuditLog, AuditedChange};
+use crate::access::audit::AuditLog;
 use crate::access::distrust::SecurityIncident;
 use crate::access::enrolment::Enrolment;
 use crate::access::keys::{KeyRotation, WrappedKeys};
@@ -201,6 +206,12 @@ pub struct State {
     /// How much VMs usually change, and which have changed unusually.
     #[serde(skip_serializing_if = "VmChanges::is_empty")]
     pub changes: VmChanges,
+    /// What scans have found, and the marks of operators.
+    #[serde(skip_serializing_if = "findings::Findings::is_empty")]
+    pub findings: findings::Findings,
+    /// Unusual changes and findings, also those that have ended.
+    #[serde(skip_serializing_if = "threats::ThreatHistory::is_empty")]
+    pub threats: threats::ThreatHistory,
     /// Results of the last test restores.
     #[serde(with = "crate::pairs", skip_serializing_if = "OrdMap::is_empty")]
     #[serde(rename = "proofs")]
@@ -209,6 +220,9 @@ pub struct State {
     #[serde(skip_serializing_if = "Verifications::is_empty")]
     #[serde(rename = "verified")]
     pub verifications: Verifications,
+    /// Scans of recovery points, and their rules.
+    #[serde(skip_serializing_if = "scans::Scans::is_empty")]
+    pub scans: scans::Scans,
     /// Open imports, by the id that the point has in its folder.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub imports: BTreeMap<PointId, OpenImport>,
@@ -297,10 +311,11 @@ impl State {
             Change::AssessmentFailed { vm, point, reason } => {
                 self.note_assessment_failure(vm, point, reason)
             }
+            Change::EndRoutineComparison(result) => self.end_routine_comparison(&result, now),
             Change::AcceptUnassessed { vm, point, expected } => {
                 self.accept_unassessed(&vm, point, expected)
             }
-            Change::ClearUnusualChange { vm, expected } => self.clear_unusual_change(&vm, expected),
+            Change::ClearUnusualChange { vm, expected } => self.clear_unusual_change(&vm, expected, now),
             Change::VmSeen(seen) => {
                 self.noting_dropout(&seen.vm.clone(), now, |state| state.vm_seen(*seen, now))
             }
@@ -378,6 +393,7 @@ impl State {
             Change::SetLayout(layout) => self.set_layout(*layout),
             Change::Layout(change) => self.change_layout(*change),
             Change::LogJobs(update) => self.log_jobs(*update),
+            Change::RecordThreats => self.begin_recording_threats(now),
             Change::RecordConditions(update) => {
                 self.conditions.record(update, self.jobs.pruned().ended_until_ms);
                 Outcome::Done
@@ -407,22 +423,13 @@ impl State {
                 self.kit_confirmation = Some(KitConfirmation { key_id, by, at_ms: now });
                 Outcome::Done
             }
+            Change::Scans(change) => self.change_scans(*change, now),
+            Change::Findings(change) => {
+                let outcome = self.change_findings(*change, now);
+                self.record_threats(now);
+                outcome
+            }
             Change::Revocation(change) => self.change_revocation(*change, now),
         }
-    }
-
-    /// Applies the change and adds its entry to the audit log.
-    fn act(&mut self, act: AuditedChange, now: u64) -> Outcome {
-        let AuditedChange { by, from, action, object, values, change } = act;
-        let outcome = change
-            .map_or(Outcome::Done, |change| self.apply(Command { at_ms: now, change: *change }));
-        let (values, refused) = match &outcome {
-            Outcome::Refused(refusal) => (String::new(), refusal.to_string()),
-            _ => (values, String::new()),
-        };
-        let chain = String::new();
-        let entry = AuditEntry { at_ms: now, by, from, action, object, values, refused, chain };
-        self.audit.add(entry);
-        outcome
     }
 }

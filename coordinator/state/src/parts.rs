@@ -11,6 +11,7 @@ use outrider_proto::ids::{GroupId, VmKey};
 
 use crate::State;
 use crate::conditions::ConditionHistory;
+use crate::findings::Findings;
 use crate::groups::roster::MembershipIndex;
 use crate::inventory::guardians::Guardians;
 use crate::offsite::OffsiteState;
@@ -19,6 +20,7 @@ use crate::points::unusual_change::VmChanges;
 use crate::points::verification::Verifications;
 use crate::retention::RetentionState;
 use crate::standby::Standbys;
+use crate::threats::ThreatHistory;
 
 pub(crate) trait StatePart {
     /// Another instance continues a workload.
@@ -108,8 +110,11 @@ parts! {
         damage:                same      kept      own       all       no;
         comparisons:           nested    nested    nested    nested    nested;
         changes:               nested    nested    nested    nested    nested;
+        threats:               nested    nested    nested    nested    nested;
+        findings:              nested    nested    nested    nested    nested;
         test_restores:         copied    removed   own       by_vm     no;
         verifications:         nested    nested    nested    nested    nested;
+        scans:                 same      scans     own       scans     rules;
         imports:               same      kept      own       none      no;
         former_fabrics:        same      kept      own       none      no;
         retention:             nested    nested    nested    nested    nested;
@@ -146,10 +151,22 @@ parts! {
         pending:               copied    removed   jointly   by_vm     no;
         queued:                copied    removed   jointly   by_vm     no;
         failures:              anew      removed   own       by_vm     no;
+        routine:               copied    removed   own       by_vm     no;
+    }
+    Findings {
+        ledgers:               same      kept      jointly   by_vm     no;
+        results:               same      kept      jointly   all       no;
+        revision:              same      kept      jointly   all       no;
     }
     Verifications {
         points:                same      kept      own       all       no;
         restores:              copied    removed   own       by_vm     no;
+        proofs:                copied    removed   own       by_vm     no;
+    }
+    ThreatHistory {
+        is_recording:          same      kept      own       all       no;
+        findings_revision:     same      kept      own       all       no;
+        vms:                   anew      kept      added     by_vm     no;
     }
     RetentionState {
         commits:               same      kept      own       none      no;

@@ -98,6 +98,7 @@ impl State {
         self.prune_runs(prune.runs);
         self.drop_unused_statistics();
         self.job_log.prune(self.jobs.pruned().ended_until_ms);
+        self.scans.prune(self.jobs.pruned().ended_until_ms);
         Outcome::Done
     }
 

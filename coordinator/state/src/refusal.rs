@@ -157,6 +157,8 @@ pub enum Refusal {
          the machine again, remove the folder of its identity, too, and join with a new token"
     )]
     StorageRemoved(String),
+    #[error(transparent)]
+    Scan(crate::scans::ScanRefusal),
 }
 
 impl Refusal {
@@ -194,6 +196,7 @@ impl Refusal {
             | Self::Unconfirmed => &error_code::POINT_RETAINED,
             Self::Standby { .. } => &error_code::STANDBY_REFUSED,
             Self::Offsite(_) => &error_code::TARGET_REFUSED,
+            Self::Scan(refusal) => refusal.code(),
             Self::Layout(_) => &error_code::LAYOUT_REFUSED,
             Self::UnknownCleanupTask(_)
             | Self::StorageRemoved(_)

@@ -58,6 +58,7 @@ pub enum ProtectionKind {
     LockPeriod,
     Consistency,
     Retention,
+    Scans,
 }
 
 /// A VM, and a target to which it is no longer copied.
@@ -106,6 +107,7 @@ impl ProtectionKind {
             Self::LockPeriod => ("shortens the locks of new recovery points of", "--lock-for TIME"),
             Self::Consistency => ("lowers the minimum consistency of", "--minimum LEVEL"),
             Self::Retention => ("shortens the retention of", ""),
+            Self::Scans => ("stops the scans of new recovery points of", "--scan-with RULES"),
         }
     }
 }

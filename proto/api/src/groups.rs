@@ -73,6 +73,8 @@ pub struct Group {
     pub lock_for_ms: u64,
     pub own_keys: bool,
     pub objectives: RecoveryObjectives,
+    #[serde(default)]
+    pub scan_rules: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]

@@ -34,7 +34,7 @@ calls! {
     mark_failures_seen: POST "/failures/seen" (Empty) -> Empty, Viewer, unaudited;
 }
 
-/// A job of a host or of storage nodes, with its attempts, progress and results.
+/// A job of a host, of storage nodes or of coordinators, with its attempts, progress and results.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Job {
     pub job_id: String,
@@ -121,6 +121,9 @@ pub struct Job {
     /// How to undo a rollback or a replacement.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub way_back: Option<WayBack>,
+    /// How far a scan is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scan: Option<crate::scans::ScanSummary>,
 }
 
 impl Job {
@@ -158,11 +161,12 @@ pub enum JobType {
     GarbageCollection,
     Standby,
     Failover,
+    Scan,
 }
 
 impl JobType {
     /// The types to which a list can be limited.
-    pub const FILTERS: [Self; 15] = [
+    pub const FILTERS: [Self; 16] = [
         Self::Backup,
         Self::Cleanup,
         Self::Restore,
@@ -178,6 +182,7 @@ impl JobType {
         Self::GarbageCollection,
         Self::Standby,
         Self::Failover,
+        Self::Scan,
     ];
 
     /// The name in JSON.
@@ -200,6 +205,7 @@ impl JobType {
             Self::GarbageCollection => "garbage_collection",
             Self::Standby => "standby",
             Self::Failover => "failover",
+            Self::Scan => "scan",
         }
     }
 }

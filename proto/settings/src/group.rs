@@ -90,6 +90,10 @@ pub struct GroupSettings {
     /// the group shares no stored data with others, and changing this reads and stores everything again
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub own_keys: Option<bool>,
+    /// Scan each new recovery point with the stored rules of this name; may be given several times. '' turns that off
+    #[arg(long = "scan-with", value_name = "RULES")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scan_rules: Option<Vec<String>>,
     /// What each VM has to meet
     #[command(flatten)]
     pub objectives: ObjectiveChanges,

@@ -56,6 +56,8 @@ pub struct GroupEdit {
     pub keys: Option<GroupKeys>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objectives: Option<RecoveryObjectives>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scan_rules: Option<Vec<String>>,
 }
 
 /// Restricts which VMs the patterns of a group match.
@@ -102,6 +104,16 @@ pub enum PauseChange {
 pub struct PauseRecord {
     pub by: String,
     pub since_ms: u64,
+}
+
+impl GroupChange {
+    pub(crate) fn sets_scan_rules(&self) -> bool {
+        match self {
+            Self::Create { group, .. } => !group.scan_rules.is_empty(),
+            Self::Edit { edit, .. } => edit.scan_rules.is_some(),
+            Self::Delete { .. } => false,
+        }
+    }
 }
 
 impl State {
@@ -160,6 +172,7 @@ impl State {
         set(&mut group.lock_for_ms, edit.lock_for_ms);
         set(&mut group.domain, domain);
         set(&mut group.objectives, edit.objectives);
+        set(&mut group.scan_rules, edit.scan_rules);
         match edit.own_policy {
             Some((vm, Some(policy))) => {
                 group.own_policies.insert(vm, policy);

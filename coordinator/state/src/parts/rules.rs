@@ -20,6 +20,7 @@ use crate::offsite::{Target, TargetHistory};
 use crate::points::ancestry::DiskSource;
 use crate::points::catalogue::PointCatalogue;
 use crate::retention::dates::DateEvidence;
+use crate::scans::Scans;
 use crate::workloads::Workloads;
 
 /// What the two kinds of maps in the state have in common.
@@ -109,6 +110,10 @@ pub(crate) mod forget {
         map.set(vm, None);
     }
 
+    pub(crate) fn scans(all: &mut Scans, vm: &VmKey) {
+        all.forget(vm);
+    }
+
     pub(crate) fn unmarked(set: &mut BTreeSet<VmKey>, vm: &VmKey) {
         set.remove(vm);
     }
@@ -196,6 +201,10 @@ pub(crate) mod excerpt {
         all.only(&scope.vms)
     }
 
+    pub(crate) fn scans(all: &Scans, scope: &Scope<'_>) -> Scans {
+        all.only(&scope.vms)
+    }
+
     pub(crate) fn points(all: &PointCatalogue, scope: &Scope<'_>) -> PointCatalogue {
         all.only(scope.vms.iter().copied())
     }
@@ -214,6 +223,10 @@ pub(crate) mod excerpt {
 pub(crate) mod export {
     pub(crate) fn nested<P: super::StatePart>(part: &P) -> P {
         part.export_part()
+    }
+
+    pub(crate) fn rules(scans: &super::Scans) -> super::Scans {
+        scans.settings()
     }
 
     pub(crate) fn yes<T: Clone>(part: &T) -> T {

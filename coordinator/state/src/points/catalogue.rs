@@ -114,7 +114,7 @@ impl PointCatalogue {
     }
 
     /// The end of a VM's history, unless it takes a sort to find it.
-    pub(super) fn evidently_last(&self, vm: &VmKey) -> Option<&Point> {
+    pub fn evidently_last(&self, vm: &VmKey) -> Option<&Point> {
         self.by_vm.get(vm)?.sequence.evidently_last_backup()
     }
 
