@@ -22,7 +22,7 @@ use tonic::Status;
 use crate::leader::Leader;
 
 /// Largest request, bytes. The commit of a long job carries the receipts of all its windows.
-const MAX_MESSAGE: usize = 64 << 20;
+pub(crate) const MAX_MESSAGE: usize = 64 << 20;
 /// Messages queued for a client that reads a stream.
 const STREAM_QUEUE: usize = 64;
 

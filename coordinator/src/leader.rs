@@ -42,7 +42,8 @@ pub use self::screenshots::Screenshot;
 pub(crate) use self::settings::MemberSettings;
 pub(crate) use self::term::Downlink;
 use self::term::Term;
-use crate::access::actor::{entry_for, out_of_scope};
+use crate::access::actor::{entry_for, out_of_scope, with_known_category};
+use crate::access::reads::AuditedReads;
 use crate::access::values;
 use crate::identity::kek::{self, ActiveKek};
 use crate::identity::keys::KeyRing;
@@ -67,8 +68,10 @@ pub struct Leader {
     pub(crate) signals: Signals,
     pub(crate) file_comparisons: FileComparisons,
     pub(crate) relays: Relays,
+    pub(crate) scanners: std::sync::OnceLock<Arc<dyn crate::frontend::ScannerFactory>>,
     pub(crate) outdated: outdated::OutdatedMachines,
     pub(crate) primaries: primaries::RunningPrimaries,
+    pub(crate) audited_reads: tokio::sync::Mutex<AuditedReads>,
     /// Held while the spelling of a new realm is recorded.
     pub(crate) attaching: tokio::sync::Mutex<()>,
     memory: Mutex<Memory>,
@@ -83,6 +86,8 @@ pub struct Leader {
     changing_settings: tokio::sync::Mutex<()>,
     /// Held from the check of a change of access until its last command has been applied.
     pub(crate) changing_access: tokio::sync::Mutex<()>,
+    /// Held while the rules of a request are compiled, which takes a process with much memory.
+    pub(crate) checking_rules: tokio::sync::Mutex<()>,
     /// Held from the plan of restores that add VMs until their jobs exist.
     pub(crate) starting_restores: Arc<tokio::sync::Mutex<()>>,
 }
@@ -131,15 +136,18 @@ impl Leader {
             signals: Signals::default(),
             file_comparisons: FileComparisons::default(),
             relays: Relays::default(),
+            scanners: std::sync::OnceLock::new(),
             outdated: outdated::OutdatedMachines::default(),
             primaries: primaries::RunningPrimaries::default(),
             memory: Mutex::new(Memory { backups, term: None }),
+            audited_reads: tokio::sync::Mutex::default(),
             attaching: tokio::sync::Mutex::default(),
             serials: AtomicU64::new(1),
             events,
             protection: protection::ProtectionCache::default(),
             changing_settings: tokio::sync::Mutex::default(),
             changing_access: tokio::sync::Mutex::default(),
+            checking_rules: tokio::sync::Mutex::default(),
             starting_restores: Arc::default(),
             introduced: tokio::sync::Mutex::default(),
         });
@@ -184,6 +192,7 @@ impl Leader {
             return Ok(Refusal::Users(refusal).into());
         }
         let Some(mut entry) = replica.read(|state| entry_for(state, &change)) else {
+            let change = replica.read(|state| with_known_category(state, change));
             return self.member.propose(change).await;
         };
         let _turn;
@@ -194,7 +203,8 @@ impl Leader {
             entry.values = lines.join("\n");
         }
         entry.change = Some(Box::new(change));
-        self.member.propose(Change::Audited(Box::new(entry))).await
+        let audited = Change::Audited(Box::new(entry));
+        self.member.propose(replica.read(|state| with_known_category(state, audited))).await
     }
 
     /// Asks the controllers. Returns the default while this member does not lead.

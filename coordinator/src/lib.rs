@@ -35,6 +35,7 @@ mod points;
 pub mod process;
 pub mod recovery;
 pub mod reports;
+mod scans;
 pub mod settings;
 pub mod sizing;
 mod spellings;
@@ -47,6 +48,7 @@ pub use identity::kek::ActiveKek;
 pub use identity::keys::KeysError;
 pub use outrider_raft::space::SpaceError;
 pub use outrider_raft::{LogCorruption, RaftStoreError, StartError};
+pub use outrider_state::findings::INFECTED_COPY;
 pub use process::data_folder::{FolderError, Owner};
 pub use process::{CoordinatorError, run};
 

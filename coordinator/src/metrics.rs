@@ -1,6 +1,7 @@
 //! Metrics of a coordinator, named `outrider_coordinator_*`.
 
 mod recovery;
+mod scans;
 mod standbys;
 mod targets;
 
@@ -13,6 +14,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use self::recovery::RecoveryGauges;
+use self::scans::ScanMetrics;
 use self::standbys::StandbyGauges;
 use self::targets::TargetGauges;
 
@@ -77,6 +79,7 @@ pub(crate) struct Metrics {
     pub(crate) targets: TargetGauges,
     pub(crate) standbys: StandbyGauges,
     pub(crate) recovery: RecoveryGauges,
+    pub(crate) scans: ScanMetrics,
 }
 
 impl Metrics {
@@ -145,6 +148,7 @@ impl Metrics {
         m.targets.register(registry);
         m.standbys.register(registry);
         m.recovery.register(registry);
+        m.scans.register(registry);
         m
     }
 }

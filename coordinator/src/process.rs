@@ -43,6 +43,7 @@ use crate::config::Config;
 use crate::frontend::{Frontend, FrontendContext, RunningFrontend};
 use crate::identity::enrolment::Enroller;
 use crate::identity::keys::KeyRing;
+use crate::scans::service::ScanService;
 
 /// Folder in the data directory for a renewed certificate. Used when the identity folder is
 /// read-only.
@@ -170,6 +171,7 @@ async fn run_once(
     let routes = components.add_services(routes, &group.spawner());
     let routes = routes.add_service(RaftService::server(member.clone()));
     let routes = routes.add_service(DiscoveryService::server(Arc::clone(&leader), member.clone()));
+    let routes = routes.add_service(ScanService::server(Arc::clone(&leader)));
     let served = serve(&leader, &enroller, &identity, routes, listener, &group, failed.clone())?;
     let mut keys_failed = components.keys_failed;
     let (start_error, mut start_failed) = oneshot::channel();
@@ -219,6 +221,11 @@ async fn run_once(
             .token()
             .run_until_cancelled_owned(Box::pin(crate::reports::run(Arc::clone(&leader))));
         group.spawn_critical("reports", async { _ = reports.await });
+    }
+    {
+        let scans = crate::scans::worker::run(Arc::clone(&leader), identity.peer().name.clone());
+        let scans = group.token().run_until_cancelled_owned(Box::pin(scans));
+        group.spawn_critical("scans", async { _ = scans.await });
     }
     let (key_missing, mut key_file_failed) = oneshot::channel();
     {

@@ -142,6 +142,7 @@ fn group(
     let is_current = |vm: &VmKey| state.listed_instance(vm) == vm;
     let mut add_vms: Vec<_> = group.vms.iter().filter(|vm| is_current(vm)).map(vm_name).collect();
     add_vms.sort();
+    let has_rules = state.scans.stored_rules().next().is_some();
     let settings = GroupSettings {
         add_vms,
         name_patterns: Some(group.patterns),
@@ -167,6 +168,7 @@ fn group(
         lock_for_ms: Some(group.lock_for_ms),
         own_keys: Some(group.domain.is_some()),
         objectives: group.objectives.into(),
+        scan_rules: Some(group.scan_rules).filter(|names| has_rules || !names.is_empty()),
         ..GroupSettings::default()
     };
     let is_member = |vm: &VmKey| state.group_of(vm).is_some_and(|(holder, _)| holder == id);

@@ -150,10 +150,14 @@ codes! {
     PointUnlisted = "point-unlisted",
     /// A comparison with the source found a change that change tracking missed.
     TrackingMismatch = "tracking-mismatch",
-    /// A VM has written far more incompressible data than its history explains.
+    /// A VM has written far more incompressible data than its history explains, or has lost many files.
     UnusualChange = "unusual-change",
+    /// A scan has found a file in a VM's recovery points, and no operator has dismissed that.
+    ScanFinding = "scan-finding",
     /// The check of a backup for unusual change does not finish.
     ChangeUnchecked = "change-unchecked",
+    /// The new recovery points of a group that scans them are not scanned.
+    ScanFailing = "scan-failing",
     /// A standby is missing, lags, was changed, or has failed its test.
     StandbyNotReady = "standby-not-ready",
     /// A failover or its end has stopped with neither side running.
@@ -209,6 +213,7 @@ impl AlarmCode {
                 | Self::WalStopped
                 | Self::TrackingMismatch
                 | Self::UnusualChange
+                | Self::ScanFinding
                 | Self::FailoverFailed
                 | Self::SplitBrain
                 | Self::WriteUnfinished

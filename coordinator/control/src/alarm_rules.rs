@@ -5,6 +5,7 @@ pub(crate) mod compaction;
 pub mod comparisons;
 pub mod damage;
 pub mod fabric;
+mod findings;
 pub mod guardians;
 pub mod retention;
 pub mod stopped_copies;
@@ -24,9 +25,11 @@ pub fn of_vms(state: &State, overview: &ProtectionOverview, now_ms: u64) -> Vec<
     alarms.extend(damage::alarms(state));
     alarms.extend(comparisons::alarms(state));
     alarms.extend(unusual_change::alarms(state));
+    alarms.extend(findings::alarms(state));
     alarms.extend(unusual_change::unfinished_checks(state, now_ms));
     alarms.extend(guardians::alarms(state));
     alarms.extend(standby::status::alarms(state, now_ms));
     alarms.extend(stopped_copies::alarms(state));
+    alarms.extend(crate::scans::automatic::alarms(state, now_ms));
     alarms
 }

@@ -26,6 +26,7 @@ use crate::progress::ProgressTracker;
 use crate::retention::locks::LockController;
 use crate::retention::wal::WalController;
 use crate::retention::{self, RetentionController};
+use crate::scans::ScanController;
 use crate::schedule::controller::ScheduleController;
 use crate::sessions::{SessionController, wire_layout};
 use crate::settings::Settings;
@@ -40,6 +41,7 @@ use crate::{admission, job_log, pruning};
 #[derive(Debug)]
 pub struct Controllers {
     pub sessions: SessionController,
+    pub scans: ScanController,
     term: u64,
     began: Duration,
     /// Since when storage nodes are offline without which nothing can be restored.
@@ -115,6 +117,7 @@ const DISPATCH: &[Step] = &[
         })
     },
     |c, cx| job_log::record_facts(&mut c.progress, cx),
+    |c, cx| c.scans.tick(cx),
 ];
 
 const RETENTION: &[Step] = &[
@@ -185,6 +188,7 @@ impl Controllers {
     pub fn new(term: u64, settings: &Settings, now: Now) -> Self {
         Self {
             sessions: SessionController::default(),
+            scans: ScanController::default(),
             term,
             began: now.monotonic,
             storage_outage_since: None,

@@ -38,6 +38,7 @@ pub mod remedies;
 pub mod restores;
 mod retention;
 pub mod runs;
+pub mod scans;
 pub mod schedule;
 pub mod sessions;
 pub mod settings;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use outrider_api as api;
 use outrider_control::progress::{JobProgress, StorageJobProgress, Timeline};
+use outrider_control::scans::ScanActivity;
 use outrider_control::schedule::LeaderFacts;
 use outrider_control::settings::JobLimits;
 use outrider_control::{Controllers, LOCK_READ_BACK_TIMEOUT, gc};
@@ -34,6 +35,7 @@ pub struct JobOutlook {
     pub progress: BTreeMap<JobId, JobProgress>,
     pub storage_progress: BTreeMap<JobId, StorageJobProgress>,
     pub transfers: BTreeMap<(JobId, LeaseEpoch), Transfer>,
+    pub scans: BTreeMap<JobId, ScanActivity>,
     pub limits: JobLimits,
     pub delete_delay_ms: u64,
     pub now_ms: u64,
@@ -78,6 +80,7 @@ impl Leader {
             progress,
             storage_progress,
             transfers,
+            scans: self.ask(|controllers, _| controllers.scans.activities()),
             limits: self.settings().limits,
             delete_delay_ms: outrider_control::time::millis(self.settings().retention.delete_delay),
             now_ms: self.now().unix_ms,

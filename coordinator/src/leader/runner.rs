@@ -327,6 +327,7 @@ fn update_gauges(leader: &Leader) {
         m.jobs_pending.set(gauge(state.jobs.pending()));
         m.vms.set(gauge(state.vms.len()));
         m.points.set(gauge(state.points.len()));
+        m.scans.update(state);
         m.open_cleanup_tasks
             .set(gauge(state.cleanup_tasks.values().filter(|duty| duty.is_open()).count()));
         m.suspended_cleanup_tasks.set(gauge(state.suspended_cleanup_tasks().count()));

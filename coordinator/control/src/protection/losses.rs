@@ -26,6 +26,7 @@ struct Membership<'s> {
     policy: &'s BackupPolicy,
     keep: RetentionRule,
     has_standby: bool,
+    is_scanned: bool,
 }
 
 /// What the workloads that both states list have in the first one, and lack in the second.
@@ -96,6 +97,7 @@ impl<'s> Membership<'s> {
             keep: state.retention.rules.get(&id).copied().unwrap_or_default(),
             has_standby: state.standbys.policies.contains_key(&id)
                 && state.kind_of(key).supports(WorkloadAction::Standby),
+            is_scanned: !group.scan_rules.is_empty() && key.profile().has_disks,
         })
     }
 
@@ -117,7 +119,7 @@ impl<'s> Membership<'s> {
     }
 
     /// Each setting that protects the workload while it is set.
-    fn protections(&self) -> [(ProtectionKind, bool); 11] {
+    fn protections(&self) -> [(ProtectionKind, bool); 12] {
         let Group { policy, objectives, .. } = self.group;
         let options = &self.policy.options;
 
@@ -133,6 +135,7 @@ impl<'s> Membership<'s> {
             (ProtectionKind::Objectives, objectives.max_restore_age_ms > 0),
             (ProtectionKind::Hooks, !options.before_command.is_empty()),
             (ProtectionKind::Hooks, !options.after_command.is_empty()),
+            (ProtectionKind::Scans, self.is_scanned),
         ]
     }
 
