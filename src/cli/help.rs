@@ -17,7 +17,7 @@ const TASKS: [(&str, &[&str]); 7] = [
         "Restore",
         &[
             "point", "rollback", "restore", "instant", "standby", "files", "export", "disk",
-            "verify",
+            "verify", "scan",
         ],
     ),
     ("Monitor", &["status", "alarm", "notification", "job", "report", "statistics", "audit"]),

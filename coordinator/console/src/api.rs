@@ -8,6 +8,7 @@ mod approvals;
 mod confirmations;
 mod coordinators;
 pub(crate) mod events;
+mod findings;
 mod groups;
 mod inventory;
 mod jobs;
@@ -19,6 +20,7 @@ mod restores;
 mod retention;
 mod rollbacks;
 mod runs;
+mod scans;
 mod settings;
 mod setup;
 mod standbys;
@@ -64,6 +66,8 @@ static ROUTE_GROUPS: LazyLock<Vec<RouteGroup>> = LazyLock::new(|| {
         ("Restores", rollbacks::routes()),
         ("Standby VMs", standbys::routes()),
         ("Files", restores::files::routes()),
+        ("Scans", scans::routes()),
+        ("Scans", findings::routes()),
         ("Reports", reports::routes()),
         ("Storage", storage::routes()),
         ("Storage layout", storage::layout::routes()),

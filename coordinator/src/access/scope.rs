@@ -7,6 +7,7 @@ use outrider_proto::ids::{GroupId, PointId, VmKey};
 use outrider_state::groups::change::{GroupChange, GroupEdit};
 use outrider_state::jobs::{RestoreKind, Work};
 use outrider_state::retention::RetentionChange;
+use outrider_state::scans::ScanChange;
 use outrider_state::{Change, State};
 
 /// The groups to which a caller is scoped. Empty: there is no limit.
@@ -73,6 +74,16 @@ impl Scope {
             Change::PauseVm { vm, .. } => self.holds(state, vm),
             Change::Cancel { job, .. } => {
                 state.jobs.get(*job).is_some_and(|job| self.holds(state, &job.vm))
+            }
+            Change::Scans(change) => {
+                let holds = |vm| self.holds(state, state.listed_instance(vm));
+                match &**change {
+                    ScanChange::Start(new) => new.vms.iter().all(|(vm, _)| holds(vm)),
+                    ScanChange::Cancel { scan, .. } => {
+                        state.scans.get(*scan).is_some_and(|scan| scan.workloads().all(holds))
+                    }
+                    _ => false,
+                }
             }
             Change::Retention(change) => {
                 matches!(&**change, RetentionChange::Read { point, .. } if self.covers_point(state, point))

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use outrider_proto::ids::PointId;
 use outrider_state::access::users::UserChange;
 use outrider_state::retention::{RetentionChange, moment};
+use outrider_state::scans::ScanChange;
 use outrider_state::{Change, Command, State};
 use serde::Serialize;
 use serde_json::Value;
@@ -22,7 +23,8 @@ const MAX_VALUE_CHARS: usize = 300;
 const MAX_WHOLE_LIST: usize = 5;
 /// Keys of a group that do not resemble the option of `outrider group edit` that sets them, or
 /// that say too little without the option's help.
-const OPTION_NAMES: [(&str, &str); 25] = [
+const OPTION_NAMES: [(&str, &str); 26] = [
+    ("scan_rules", "scan-with"),
     ("name_patterns", "match"),
     ("host_patterns", "host"),
     ("cluster_patterns", "cluster"),
@@ -66,6 +68,9 @@ pub(crate) fn may_change(change: &Change) -> bool {
     match change {
         Change::CreateJob(_) | Change::Cancel { .. } | Change::Verified { .. } => false,
         Change::Retention(change) => !matches!(**change, RetentionChange::Read { .. }),
+        Change::Scans(change) => {
+            matches!(**change, ScanChange::StoreRules { .. } | ScanChange::RemoveRules { .. })
+        }
         Change::Users(change) => {
             !matches!(**change, UserChange::BeginSession { .. } | UserChange::EndSession { .. })
         }
@@ -106,6 +111,11 @@ impl Settings {
             all.add(&object, "role", token.role);
             all.add(&object, "groups", group_names(state, &token.groups));
             all.add(&object, "expires", moment(token.expires_ms));
+        }
+        for (name, rules) in state.scans.stored_rules() {
+            let object = format!("scan rules/{name}");
+            all.add(&object, "digest", &rules.digest);
+            all.add(&object, "", rules.counts);
         }
         let storage = &state.storage;
         let current = (storage.layout.replicas, storage.layout.min_durable);

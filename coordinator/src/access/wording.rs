@@ -5,9 +5,11 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 
 mod access;
+mod findings;
 mod jobs;
 pub(crate) mod names;
 mod points;
+mod scans;
 mod storage;
 
 use outrider_state::access::users::UserChange;
@@ -96,6 +98,8 @@ pub(crate) fn describe(state: &State, change: &Change) -> Wording {
         Change::Cancel { job: id, .. } | Change::CancelWithCode { job: id, .. } => {
             ("cancel job", job(id))
         }
+        Change::Scans(change) => scans::scan(state, change),
+        Change::Findings(change) => findings::finding(state, change),
         Change::ConfirmRestores { jobs } => ("confirm restores", names::list(jobs.iter().map(job))),
         Change::Lease { job: id, .. }
         | Change::LeaseLost { job: id, .. }
@@ -126,6 +130,7 @@ pub(crate) fn describe(state: &State, change: &Change) -> Wording {
         Change::EndAssessment { vm: key, .. } | Change::AssessmentFailed { vm: key, .. } => {
             ("check for unusual change", vm(key))
         }
+        Change::EndRoutineComparison(result) => ("check for unusual change", point(&result.point)),
 
         Change::Offsite(change) => storage::offsite(state, change),
         Change::Layout(change) => storage::layout(change),
@@ -159,7 +164,9 @@ pub(crate) fn describe(state: &State, change: &Change) -> Wording {
         Change::BeginStateBackup { .. } => ("begin state backup", none()),
         Change::Takeover(_) => ("take over from storage nodes", none()),
         Change::Prune(_) => ("remove old history", none()),
-        Change::LogJobs(_) | Change::RecordConditions(_) => ("record history", none()),
+        Change::LogJobs(_) | Change::RecordConditions(_) | Change::RecordThreats => {
+            ("record history", none())
+        }
         Change::SaveReport { .. } => ("save monthly report", none()),
     }
 }

@@ -5,6 +5,7 @@ pub mod access;
 mod alerts;
 mod confirmations;
 mod coordinators;
+mod findings;
 mod groups;
 mod inheritance;
 mod inventory;
@@ -15,6 +16,7 @@ pub mod points;
 mod refusals;
 mod restores;
 mod retention;
+mod scans;
 mod settings;
 mod standby_facts;
 mod standby_points;
@@ -29,6 +31,7 @@ use std::sync::Arc;
 pub use inventory::view::host_features;
 pub use jobs::list::{JobFilter, list_filters};
 pub use jobs::view::job as job_view;
+use outrider_api::ReadPurpose;
 use outrider_process::runtime::tasks::TaskSpawner;
 use outrider_proto::error_code;
 use outrider_proto::ids::GroupId;
@@ -60,6 +63,8 @@ pub struct OperatorService {
     leader: Arc<Leader>,
     tasks: TaskSpawner,
     caller: Caller,
+    /// What the caller says about the recovery points that it reads.
+    read_purpose: Option<Arc<ReadPurpose>>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -72,7 +77,7 @@ pub(super) struct Caller {
 
 impl OperatorService {
     pub fn new(leader: Arc<Leader>, tasks: TaskSpawner) -> Self {
-        Self { leader, tasks, caller: Caller::default() }
+        Self { leader, tasks, caller: Caller::default(), read_purpose: None }
     }
 
     /// The operations for a user or an API token.
@@ -87,6 +92,12 @@ impl OperatorService {
         let name = certificate.name().to_owned();
 
         Self { caller: Caller { name, certificate: Some(certificate) }, ..self.clone() }
+    }
+
+    /// The operations for a command whose reads share one audit entry.
+    #[must_use]
+    pub fn reading(&self, purpose: ReadPurpose) -> Self {
+        Self { read_purpose: Some(Arc::new(purpose)), ..self.clone() }
     }
 
     /// Succeeds if this member provably leads, so that what operations read is current.

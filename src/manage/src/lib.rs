@@ -9,10 +9,12 @@ extern crate outrider_terminal;
 mod alarm;
 pub mod audit;
 pub mod connect;
+pub mod findings;
 pub mod group;
 mod history;
 mod host;
 pub mod job;
+mod scan;
 pub mod show;
 mod status;
 pub mod targets;
@@ -49,6 +51,9 @@ pub enum Command {
     /// Running and past backups, restores, copies and maintenance
     #[command(subcommand)]
     Job(job::Command),
+    /// Scan recovery points for the tools of an intruder
+    #[command(subcommand)]
+    Scan(scan::Command),
     /// Users, roles and API tokens
     #[command(subcommand)]
     User(user::Command),
@@ -75,6 +80,7 @@ async fn run(command: Command, json: bool) -> CommandResult {
         Command::Target(command) => Box::pin(targets::run(command, json)).await,
         Command::Group(command) => Box::pin(group::run(command, json)).await,
         Command::Job(command) => job::run(command, json).await,
+        Command::Scan(command) => Box::pin(scan::run(command, json)).await,
         Command::User(command) => user::run(command, json).await,
         Command::Audit(args) => audit::audit(args, json).await,
         Command::Statistics(args) => history::statistics(args, json).await,

@@ -107,16 +107,21 @@ impl Console {
         // Their progress has no events of its own.
         let has_storage_jobs = !new.job_log.running().is_empty()
             || old.job_log.storage_jobs().next() != new.job_log.storage_jobs().next();
+        let has_new_scan_end = old.scans.ended().next() != new.scans.ended().next();
+        let has_scans = has_new_scan_end || new.scans.open().next().is_some();
+        let has_new_findings = old.findings.revision() != new.findings.revision();
         let topics = [
-            ("jobs", !ended.is_empty() || has_storage_jobs),
-            ("failures", failed),
-            ("vms", !old.vms.ptr_eq(&new.vms) || conditions != seen.conditions),
+            ("jobs", !ended.is_empty() || has_storage_jobs || has_scans),
+            ("failures", failed || has_new_scan_end),
+            ("vms", !old.vms.ptr_eq(&new.vms) || has_new_findings || conditions != seen.conditions),
             (
                 "points",
                 old.points.len() != new.points.len()
+                    || has_new_findings
                     || old.points.ways_back().count() != new.points.ways_back().count(),
             ),
-            ("groups", old.groups != new.groups),
+            ("groups", old.groups != new.groups || old.scans.stored_rules().ne(new.scans.stored_rules())),
+            ("findings", old.findings.revision() != new.findings.revision()),
             ("hosts", old.hosts != new.hosts),
             ("people", old.access != new.access),
             ("alarms", alarms != seen.alarms || old.acknowledged != new.acknowledged),

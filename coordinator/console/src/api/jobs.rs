@@ -64,8 +64,11 @@ async fn unseen_failures(call: Call) -> ApiResult<api::UnseenFailures> {
         .job_log
         .storage_jobs()
         .filter(|job| matches!(job.end, Some((JobEnd::Failed, at_ms)) if at_ms > since_unix_ms));
+    let scan_ends = state.scans.ended().filter_map(|scan| scan.end.as_ref());
+    let of_scans = scan_ends.filter(|end| end.end == JobEnd::Failed && end.at_ms > since_unix_ms);
+
     Ok(api::UnseenFailures {
-        failures: state.jobs.iter().filter(is_unseen).count() + of_storage.count(),
+        failures: state.jobs.iter().filter(is_unseen).count() + of_storage.count() + of_scans.count(),
         since_unix_ms,
     })
 }

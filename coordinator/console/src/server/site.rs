@@ -7,7 +7,7 @@ use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::extract::Request;
 use axum::http::request::Parts;
-use axum::http::{HeaderName, HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use tower::ServiceExt;
 
@@ -36,6 +36,9 @@ const SECURITY_HEADERS: [(HeaderName, &str); 5] = [
     (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
 ];
 
+/// Leaves room for the escapes of JSON.
+const MAX_RULES_BODY_BYTES: usize = outrider_proto::scan::MAX_RULE_BYTES / 2 * 3;
+
 /// Everything that the console serves.
 #[derive(Clone)]
 pub(crate) struct Site {
@@ -54,7 +57,7 @@ impl Site {
     pub(crate) async fn answer(&self, request: Request<Body>, from: String) -> Response {
         let mut response = if request.uri().path().starts_with("/api/") {
             let (parts, body) = request.into_parts();
-            match read(body, max_body_bytes(&parts.uri)).await {
+            match read(body, self.max_body_bytes(&parts)).await {
                 Ok(body) => self.call(parts, body, from).await,
                 Err(failure) => failure.into_response(),
             }
@@ -104,10 +107,20 @@ impl Site {
             Err(never) => match never {},
         }
     }
-}
 
-fn max_body_bytes(uri: &Uri) -> usize {
-    if uri.path() == "/api/v1/settings" { 4 << 20 } else { 64 << 10 }
+    fn max_body_bytes(&self, parts: &Parts) -> usize {
+        let path = parts.uri.path();
+        let has_rules = path == "/api/v1/scans" || path.starts_with("/api/v1/scan-rules/");
+
+        // The body is read before the call is authorized, so strangers get less room.
+        if has_rules && self.console.authenticate(&parts.headers).is_some() {
+            MAX_RULES_BODY_BYTES
+        } else if has_rules || path == "/api/v1/settings" {
+            4 << 20
+        } else {
+            64 << 10
+        }
+    }
 }
 
 /// Reads the whole body. Fails if it is too long or too slow.

@@ -29,7 +29,13 @@ pub(super) fn group(state: &State, id: &GroupId) -> String {
 }
 
 pub(super) fn job(state: &State, id: JobId) -> String {
-    state.jobs.get(id).map_or_else(|| id.to_string(), |job| job.vm_name.clone())
+    let of_host = state.jobs.get(id).map(|job| job.vm_name.clone());
+    let scan = || {
+        let scan = state.scans.get(id)?;
+        Some(format!("scan of {}", scan.single_vm().map_or(&scan.group, |part| &part.vm_name)))
+    };
+
+    of_host.or_else(scan).unwrap_or_else(|| id.to_string())
 }
 
 /// With its id, which commands take.

@@ -236,6 +236,9 @@ impl OperatorService {
             let message = "test restores are set for the whole group; omit `only_for`";
             return Err(status(&BAD_REQUEST, message));
         }
+        if is_for_one_vm && settings.scan_rules.is_some() {
+            return Err(status(&BAD_REQUEST, "scans are set for the whole group; omit `only_for`"));
+        }
 
         let state = self.read(State::clone);
         let keep = settings.keep;

@@ -17,6 +17,7 @@ use outrider_control::schedule::crash_check;
 use outrider_proto::ids::{GroupId, JobId, VmKey};
 use outrider_state::facts::BackupKind;
 use outrider_state::jobs::{Job, NewJob, Work};
+use outrider_state::scans::ScanChange;
 use outrider_state::{Change, Outcome, Refusal};
 use serde_json::json;
 use tokio::time::Instant;
@@ -122,7 +123,12 @@ impl OperatorService {
         decide_end(&self.job(job)?)?;
         self.read(|state| restores::may_cancel(state, job, false))?;
 
-        self.propose(Change::Cancel { job, by: self.caller.name.clone() }).await?;
+        let by = self.caller.name.clone();
+        if self.read(|state| state.scans.get(job).is_some()) {
+            self.change_scans(ScanChange::Cancel { scan: job, by }).await?;
+        } else {
+            self.propose(Change::Cancel { job, by }).await?;
+        }
         Ok(api::JobAnswer { job: self.job(job)? })
     }
 
@@ -228,14 +234,9 @@ impl OperatorService {
 
     /// The id of a job that the caller may see.
     pub(super) fn job_id(&self, text: &str) -> Result<JobId, Status> {
-        self.read_copy(|state| {
-            let exists = |id: &JobId| {
-                state.jobs.get(*id).is_some() || state.job_log.storage_job(*id).is_some()
-            };
-            let found = names::job(state, text).map_err(named)?;
+        let found = self.read_copy(|state| names::job(state, text)).map_err(named)?;
 
-            found.filter(exists).ok_or_else(|| unknown_job(&text))
-        })
+        found.ok_or_else(|| unknown_job(&text))
     }
 
     fn timeline(&self, id: JobId) -> api::JobTimeline {

@@ -24,6 +24,9 @@ pub(super) fn accept_dropped(
             .accept("--reduce-protection", consent.reduce_protection)?;
     }
 
+    ListEdit { option: "--scan-with", old: &old.scan_rules, new: &new.scan_rules, kind: |name| name }
+        .accept("--replace", consent.replace)?;
+
     let old_schedule = old.schedule.clone().unwrap_or_default();
     let new_schedule = new.schedule.clone().unwrap_or_default();
     let (old_rules, new_rules) = (rules(old), rules(new));

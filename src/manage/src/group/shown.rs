@@ -236,6 +236,9 @@ pub(super) fn preview(preview: &api::GroupPreview, vms: &[api::Vm]) {
     if !group.objectives.is_empty() {
         println!("\nobjectives: {}", group.objectives.describe().join(", "));
     }
+    if !group.scan_rules.is_empty() {
+        println!("\nnew recovery points are scanned with: {}", group.scan_rules.join(", "));
+    }
     if group.own_keys {
         println!("\nencrypted with keys of its own");
     }

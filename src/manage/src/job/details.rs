@@ -28,6 +28,7 @@ pub(super) fn all(job: &api::Job) -> Vec<String> {
     line("reason", job.reason.clone());
     line("created", output::time(job.created_unix_ms));
     line("cause", job.why.clone());
+    line("rules", job.scan.as_ref().map(|scan| scan.rules.clone()).unwrap_or_default());
     let outline_lines = |outline| super::outline_lines(outline, &job.vm, &job.vm_name);
     for (label, text) in job.outline.iter().flat_map(outline_lines) {
         line(label, text);
@@ -104,6 +105,11 @@ pub(super) fn kind(job: &api::Job) -> &str {
 
 /// How much of a running job is done, and the time left at the rate of its attempt.
 pub(super) fn progress(job: &api::Job, now_ms: u64) -> String {
+    if let Some(api::ScanSummary { counts, .. }) = &job.scan {
+        let scanned = bytes(counts.scanned_bytes);
+        return format!("{} of {} recovery points, {scanned}", counts.done_points, counts.points);
+    }
+
     let Some(progress) = JobProgress::of(job, now_ms) else { return String::new() };
     let done = format!("{} of {}", bytes(progress.done_bytes), bytes(progress.total_bytes));
     match progress.time_left {
@@ -147,7 +153,8 @@ pub(super) fn result(job: &api::Job) -> Vec<String> {
 
 /// Reports a job that has not succeeded.
 pub fn failure(job: &api::Job) -> CommandError {
-    let what = format!("the {} of {:?} ended as {}", kind(job), job.vm_name, job.state);
+    let name = if job.vm_name.is_empty() { &job.target_name } else { &job.vm_name };
+    let what = format!("the {} of {name:?} ended as {}", kind(job), job.state);
     let mut failure = CommandError::new(what);
     if !job.reason.is_empty() {
         failure = failure.because(&job.reason);

@@ -61,9 +61,11 @@ impl Progress {
         let WatchedJob { bar, shown, last_line } =
             self.jobs.entry(job.job_id.clone()).or_insert_with(|| {
                 let bar = ProgressBar::new(0);
-                let style = ProgressStyle::with_template(
-                    "{prefix:.bold} [{bar:24}] {bytes}/{total_bytes} {bytes_per_sec} {msg}",
-                );
+                let style = ProgressStyle::with_template(if job.scan.is_some() {
+                    "{prefix:.bold} [{bar:24}] {pos}/{len} points {msg}"
+                } else {
+                    "{prefix:.bold} [{bar:24}] {bytes}/{total_bytes} {bytes_per_sec} {msg}"
+                });
                 bar.set_style(
                     style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("=> "),
                 );
@@ -93,20 +95,28 @@ impl Progress {
             Some(left) => format!("{} left, {message}", humantime::format_duration(left)),
             None => message.clone(),
         });
+        if let Some(scan) = &job.scan {
+            bar.set_length(scan.counts.points);
+            bar.set_position(scan.counts.done_points);
+            bar.set_message(format!("{}, {message}", bytes(job.read_bytes)));
+        }
 
-        if shown.insert(&message, is_waiting) {
+        let is_new = shown.insert(&message, is_waiting);
+        if is_new {
             // Each ticking bar has a thread, and a group may have thousands of waiting jobs.
             match self.bars.is_some() && !job.host.is_empty() && !job.has_ended() {
                 true => bar.enable_steady_tick(Duration::from_millis(250)),
                 false => bar.disable_steady_tick(),
             }
-            if self.lines {
+            if self.lines && job.scan.is_none() {
                 let sent = bytes(job.sent_bytes);
                 eprintln!("{name}: {message} (read {}, sent {sent})", bytes(job.read_bytes));
                 *last_line = Instant::now();
             }
         }
-        if self.lines && progress.is_some() && !is_waiting && last_line.elapsed() >= LINE_INTERVAL {
+        let is_due = !is_waiting && last_line.elapsed() >= LINE_INTERVAL;
+        let has_line = if job.scan.is_some() { is_new || is_due } else { progress.is_some() && is_due };
+        if self.lines && has_line {
             eprintln!("{name}: {message} ({})", details::progress(job, now()));
             *last_line = Instant::now();
         }

@@ -20,6 +20,7 @@ use crate::api::operator::names;
 use crate::api::operator::names::NameError;
 use crate::api::operator::refusals::{check_bandwidth_limit, named, refuse_replica};
 use crate::api::operator::retention::MAX_LOCK_MS;
+use crate::api::operator::scans::stored_rule_names;
 use crate::spellings;
 
 /// Maximum length of a group's remarks, characters.
@@ -59,6 +60,7 @@ pub(super) fn create(
         zone: edit.zone.unwrap_or_default(),
         lock_for_ms: edit.lock_for_ms.unwrap_or_default(),
         objectives: edit.objectives.unwrap_or_default(),
+        scan_rules: edit.scan_rules.unwrap_or_default(),
         ..empty
     };
     names::check_name("group", &group.name).map_err(named)?;
@@ -190,6 +192,9 @@ fn validated_edit(
             "a lock cannot be lifted, so it lasts for ten years at most: choose a shorter --lock-for",
         ));
     }
+    let scan_rules = changes.scan_rules.map(|names| stored_rule_names(state, &names)).transpose()?;
+    let scan_rules = scan_rules.filter(|names| *names != group.scan_rules);
+
     let zone = changes.schedule.zone.clone();
     let (policy, timing) = schedules::timing(group, policy, changes.schedule, now_ms)?;
     Ok(GroupEdit {
@@ -210,6 +215,7 @@ fn validated_edit(
         keys: None,
         objectives: Some(changes.objectives.applied_to(group.objectives))
             .filter(|new| *new != group.objectives),
+        scan_rules,
     })
 }
 

@@ -75,6 +75,7 @@ pub(super) fn group(
         lock_for_ms: group.lock_for_ms,
         own_keys: group.domain.is_some(),
         objectives: group.objectives,
+        scan_rules: group.scan_rules.clone(),
     };
     api::GroupWithRetention { group, keep: rule_of(state, id) }
 }

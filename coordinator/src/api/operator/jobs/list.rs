@@ -1,4 +1,4 @@
-//! Lists the jobs of hosts and of storage nodes together.
+//! Lists the jobs of hosts, those of storage nodes and the scans together.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,13 @@ use outrider_proto::time::DAY_MS;
 use outrider_state::State;
 use outrider_state::jobs::log::{StorageJob, StorageJobKind};
 use outrider_state::jobs::{Job, JobEnd, JobStage};
+use outrider_state::scans::{Scan, VmScan};
 use tonic::Status;
 
 use super::view;
 use crate::api::operator::names::{self, NameError};
 use crate::api::operator::refusals::named;
-use crate::api::operator::{OperatorService, group_named};
+use crate::api::operator::{OperatorService, group_named, scans};
 use crate::leader::{JobOutlook, Leader};
 
 impl OperatorService {
@@ -105,6 +106,7 @@ pub struct JobFilter {
 enum ListedJob<'s> {
     OfHost(&'s Job),
     OfStorage(&'s StorageJob),
+    Scan(&'s Scan),
 }
 
 impl JobFilter {
@@ -142,23 +144,30 @@ impl JobFilter {
         let views = self.listed(visible).skip(skipped_jobs).map(move |job| match job {
             ListedJob::OfHost(job) => view::job(&whole, &outlook, job),
             ListedJob::OfStorage(job) => storage_job_view(&whole, &outlook, job),
+            ListedJob::Scan(scan) => scans::job::view(&whole, &outlook, scan),
         });
         Ok(views.filter(move |job| !needs_views || job.state == wanted_state).skip(skipped_views))
     }
 
-    /// Merges the jobs of hosts and of storage nodes, newest first.
+    /// Merges the jobs of hosts, those of storage nodes and the scans, newest first.
     fn listed(self, visible: &State) -> impl Iterator<Item = ListedJob<'_>> {
         let mut of_hosts = visible.jobs.newest_first(self.vms.as_ref()).peekable();
         let mut of_storage = visible.job_log.newest_first(self.vms.as_ref()).peekable();
+        let mut scans = Vec::from_iter(visible.scans.all().filter(|scan| self.takes_scan(scan)));
+        scans.sort_by_key(|scan| scan.created_ms);
 
         std::iter::from_fn(move || {
             while of_hosts.next_if(|job| !self.takes(visible, job)).is_some() {}
-            let created_ms = of_hosts.peek().map(|job| job.created_ms);
+            let of_host_ms = of_hosts.peek().map(|job| job.created_ms);
+            let created_ms = of_host_ms.max(scans.last().map(|scan| scan.created_ms));
 
             while let Some(job) = of_storage.next_if(|job| Some(job.started_ms) > created_ms) {
                 if self.takes_storage_job(job) {
                     return Some(ListedJob::OfStorage(job));
                 }
+            }
+            if let Some(scan) = scans.pop_if(|scan| Some(scan.created_ms) > of_host_ms) {
+                return Some(ListedJob::Scan(scan));
             }
             of_hosts.next().map(ListedJob::OfHost)
         })
@@ -190,6 +199,20 @@ impl JobFilter {
             && ["", &job.node].contains(&self.host.as_str())
     }
 
+    /// An open scan counts as running, also while it waits for its next turn.
+    fn takes_scan(&self, scan: &Scan) -> bool {
+        let takes_part = |part: &VmScan| {
+            self.takes_name(&part.vm_name)
+                && self.vms.as_ref().is_none_or(|vms| vms.contains(&part.vm))
+                && (self.host.is_empty() || part.progress.coordinators.contains(&self.host))
+        };
+
+        ["", api::JobType::Scan.as_str()].contains(&self.kind.as_str())
+            && scan.created_ms >= self.since_ms
+            && scan.end.as_ref().is_none_or(|end| self.takes_end(end.end, None))
+            && scan.vms.iter().any(takes_part)
+    }
+
     fn takes_name(&self, vm_name: &str) -> bool {
         self.search.is_empty() || vm_name.to_lowercase().contains(&self.search)
     }
@@ -203,10 +226,13 @@ impl JobFilter {
     }
 }
 
-/// The job of a host or of storage nodes.
+/// The job of a host or of storage nodes, or the scan.
 pub(crate) fn find(state: &State, outlook: &JobOutlook, id: JobId) -> Option<api::Job> {
     let of_host = state.jobs.get(id).map(|job| view::job(state, outlook, job));
-    of_host.or_else(|| Some(storage_job_view(state, outlook, state.job_log.storage_job(id)?)))
+    let scan = || Some(scans::job::view(state, outlook, state.scans.get(id)?));
+    let of_storage = || Some(storage_job_view(state, outlook, state.job_log.storage_job(id)?));
+
+    of_host.or_else(scan).or_else(of_storage)
 }
 
 fn storage_job_view(state: &State, outlook: &JobOutlook, job: &StorageJob) -> api::Job {

@@ -67,6 +67,12 @@ pub(in crate::api::operator) fn may_cancel(
         )));
     }
 
+    if discard && state.scans.get(job).is_some() {
+        return Err(Status::failed_precondition(format!(
+            "job {job} is a scan, and not an instant recovery; `outrider job cancel` stops it"
+        )));
+    }
+
     let Some(job) = state.jobs.get(job) else { return Ok(()) };
     let id = job.id;
 

@@ -16,7 +16,7 @@ use super::{Planner, difference};
 use crate::api::operator::groups::changes;
 use crate::api::operator::retention::{effects, rule_identity, rule_of};
 use crate::api::operator::targets::losses;
-use crate::api::operator::{group_named, names};
+use crate::api::operator::{group_named, names, scans};
 
 impl Planner<'_> {
     pub(super) fn group(&mut self, mut new: GroupDefinition) -> Result<(), Status> {
@@ -25,7 +25,8 @@ impl Planner<'_> {
         let rule = existing.map(|(id, _)| rule_of(&before, *id)).unwrap_or_default();
         let keep = new.settings.keep.map(|keep| keep.applied_to(rule));
         new.settings.keep = keep.map(Into::into);
-        let left_out = self.leave_out_unknown(&mut new);
+        let mut left_out = self.leave_out_unknown(&mut new);
+        left_out.extend(self.leave_out_unknown_rules(&mut new.settings));
         // Only the members that join or leave are a difference.
         let is_listed = |vm: &String| {
             names::vm(&before, vm)
@@ -160,6 +161,28 @@ impl Planner<'_> {
             }),
         )
         .collect()
+    }
+
+    /// A document names stored rules, and does not hold them. Returns a warning for each that is
+    /// missing.
+    fn leave_out_unknown_rules(&self, settings: &mut GroupSettings) -> Vec<String> {
+        let Some(names) = &mut settings.scan_rules else { return Vec::new() };
+        let is_unknown = |name: &mut String| {
+            !name.is_empty()
+                && scans::spelling(&self.planned, name)
+                    .is_ok_and(|name| self.planned.scans.rules_named(&name).is_none())
+        };
+        let warning = |name| {
+            format!(
+                "no rules named {name:?} are stored, so the group does not scan with them; store \
+                 them with `outrider scan rules add`, and apply the settings again"
+            )
+        };
+
+        let warnings = Vec::from_iter(names.extract_if(.., is_unknown).map(warning));
+        // An empty list would end the scans that the group has.
+        settings.scan_rules.take_if(|names| names.is_empty() && !warnings.is_empty());
+        warnings
     }
 
     fn save_group(
