@@ -12,7 +12,7 @@ use crate::group::effect;
 pub(crate) struct Args {
     /// Name or id
     vm: String,
-    /// The change was harmless: a change of this size raises no alarm for the next five weeks
+    /// The change was harmless: as much new data raises no alarm for the next five weeks
     #[arg(long)]
     expected: bool,
     /// Only show which recovery point is held, how many would expire, and which would be marked
