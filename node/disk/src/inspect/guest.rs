@@ -63,7 +63,7 @@ fn descend(
         fs.stat(entry.id).ok();
         fs.identity(entry.id);
         if let Ok(description) = fs.describe(entry.id) {
-            description.content.data();
+            _ = description.content.data();
             description.content.stored().for_each(|range| named.insert(range.start, range.len));
         }
         let mut part = vec![0; PART];

@@ -5,7 +5,7 @@
 use std::cmp::Ordering;
 
 use outrider_disk::ByteRange;
-use outrider_disk::guest::{Description, FileKind, Layout, Name};
+use outrider_disk::guest::{Description, FileKind, FileSystem, Layout, Name};
 use serde::{Deserialize, Serialize};
 
 use super::blocks::{self, SameChunks};
@@ -61,7 +61,7 @@ impl<'p> Versions<'p> {
         let both = trees[0].zip(trees[1]).map(|(earlier, later)| [earlier.fs, later.fs]);
         Self {
             trees,
-            same_chunks: both.map(|both| SameChunks::new(both.map(|fs| fs.disk()))),
+            same_chunks: both.map(|both| SameChunks::new(both.map(FileSystem::disk))),
             is_same_file_system: both.is_some_and(|[old, new]| old.facts().id == new.facts().id),
             half_described: Sorter::default(),
             waiting: Sorter::default(),

@@ -161,7 +161,7 @@ fn big_endian(logged: &[u8]) -> Option<Vec<u8>> {
     let big_times = version3 && u64_at(logged, 120) & BIG_TIMES != 0;
     let numbers = [
         (2, &[0, 2, 6, 80, 90][..]),
-        (4, &[8, 12, 16, 76]),
+        (4, &[8, 12, 16, 76, 92]),
         (8, &[24, 56, 120, 152]),
         if big_times { (8, &[32, 40, 144]) } else { (4, &[32, 36, 40, 44, 144, 148]) },
     ];
