@@ -17,7 +17,7 @@ pub(crate) fn of_id(state: &State, text: &str) -> String {
     vm_name.or_else(job_name).or_else(group_name).or_else(point_name).unwrap_or(text.to_owned())
 }
 
-pub(super) fn vm(state: &State, key: &VmKey) -> String {
+pub(crate) fn vm(state: &State, key: &VmKey) -> String {
     let listed = state.vms.get(key).map(|vm| vm.name.clone());
     let in_point = || state.points.of(key).next().map(|point| point.vm_name.clone());
 

@@ -115,7 +115,7 @@ fn an_unusual_change_is_audited_once_and_its_record_outlasts_the_alarm_and_the_p
         let later = scene.back_up_encrypted(clean);
         assert_eq!(scene.outcomes(), [None]);
         let began_ms = scene.world.state.threats.vms[&scene.vm][0].began_ms;
-        assert_eq!(began_ms, scene.world.state.points[&encrypted].taken_ms);
+        assert_eq!(began_ms, scene.world.state.points.get(&encrypted).expect("a point").taken_ms);
 
         scene.clear(expected);
         scene.back_up();
