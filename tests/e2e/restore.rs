@@ -5,6 +5,8 @@ pub(crate) mod checkpoint_trees;
 mod deleted_files;
 mod deletions;
 pub(crate) mod failures;
+#[cfg(target_os = "linux")]
+mod file_history;
 pub(crate) mod files;
 pub(crate) mod files_by_hosts;
 mod footprint;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use outrider_api::{FileResults, FileVersion};
-use outrider_coordinator::frontend::{ComparedFiles, RelayReads};
+use outrider_api::{FileChangeKind, FileDiffPage, FileResults, FileVersion, UnreadPlace};
+use outrider_coordinator::frontend::{ComparedFiles, ComparisonDepth, RelayReads, ScannerFactory};
 use outrider_process::identity::Identity;
 use outrider_proto::rpc;
 
@@ -21,15 +21,45 @@ pub trait GuestFiles: Send + Sync + 'static {
         selection: FileSelection,
     ) -> BoxFuture<'static, Result<FileResults, GuestFilesError>>;
 
-    /// The version of the file at a place; `None` if the point has no such file.
+    /// The matches of a search that the point `searched` lacks. `None` if they exceed a limit, or
+    /// cannot be found by a comparison.
+    fn search_except(
+        &self,
+        access: PointAccess,
+        searched: PointAccess,
+        place: GuestPlace,
+        name: String,
+        limits: AnswerLimits,
+    ) -> BoxFuture<'static, Option<FileResults>>;
+
+    /// The version of the file at a place. `known` is another point, with the fingerprint that the
+    /// file has there.
     fn identify(
         &self,
         access: PointAccess,
         place: GuestPlace,
-    ) -> BoxFuture<'static, Result<Option<FileVersion>, GuestFilesError>>;
+        known: Option<(PointAccess, String)>,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<PointVersion, GuestFilesError>>;
+
+    /// One page of the files that differ at a place.
+    fn diff(
+        &self,
+        earlier: Option<PointAccess>,
+        later: PointAccess,
+        place: GuestPlace,
+        page: DiffPageRequest,
+    ) -> BoxFuture<'static, Result<FileDiffPage, GuestFilesError>>;
 
     /// What has become of the first point's files in the second.
-    fn compare(&self, points: [PointAccess; 2]) -> BoxFuture<'static, ComparedFiles>;
+    fn compare(
+        &self,
+        points: [PointAccess; 2],
+        depth: ComparisonDepth,
+    ) -> BoxFuture<'static, ComparedFiles>;
+
+    /// Starts scanning processes, which read with this identity.
+    fn scanners(&self, identity: &Identity) -> Arc<dyn ScannerFactory>;
 
     /// Answers a guest's reads of the disks, until they end or pause.
     fn relay(&self, access: PointAccess, reads: RelayReads) -> BoxFuture<'static, ()>;
@@ -87,6 +117,46 @@ pub enum FileSelection {
         /// Where the previous answer has ended. Empty: at the beginning.
         after: String,
     },
+}
+
+/// Bounds the work for one answer.
+#[derive(Debug, Clone, Copy)]
+pub struct AnswerLimits {
+    /// Maximum number of files.
+    pub entries: usize,
+    /// The work ends after this time.
+    pub timeout: Duration,
+}
+
+/// Which differences to list.
+#[derive(Debug, Clone, Copy)]
+pub struct DiffPageRequest {
+    /// `None`: all.
+    pub change: Option<FileChangeKind>,
+    /// The number of those on earlier pages.
+    pub skipped: u64,
+    /// Of this page.
+    pub limits: AnswerLimits,
+}
+
+/// What a recovery point has at a path.
+#[derive(Debug, Clone, Default)]
+pub struct PointVersion {
+    /// `None` if no readable volume has the file.
+    pub file: Option<FileVersion>,
+    /// Disks and volumes that may also have it.
+    pub unread: Vec<UnreadPlace>,
+}
+
+impl PointVersion {
+    /// Why the point may have the file, although it was not found.
+    #[must_use]
+    pub fn uncertainty(&self) -> Option<String> {
+        let places = Vec::from_iter(self.unread.iter().map(ToString::to_string));
+
+        (self.file.is_none() && !places.is_empty())
+            .then(|| format!("the file may be where nothing can be read: {}", places.join("; ")))
+    }
 }
 
 /// Receives a download.

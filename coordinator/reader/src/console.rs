@@ -1,33 +1,33 @@
 //! Reads files of guests from recovery points for the console of the coordinators.
 
 mod pages;
+mod pairs;
 
 use std::error::Error;
 use std::io::{BufWriter, Write};
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use outrider_api::{FileResults, FileVersion};
+use outrider_api::{FileDiffPage, FileResults};
 use outrider_console::guest_files::{
-    Download, FileSelection, GuestFiles, GuestFilesError, GuestPlace, PointAccess,
+    AnswerLimits, DiffPageRequest, Download, FileSelection, GuestFiles, GuestFilesError,
+    GuestPlace, PointAccess, PointVersion,
 };
-use outrider_coordinator::frontend::{ComparedFiles, RelayReads};
+use outrider_coordinator::frontend::{ComparedFiles, ComparisonDepth, RelayReads, ScannerFactory};
 use outrider_disk::guest::FileKind;
 use outrider_files::archive::Zip;
 use outrider_files::names::Pattern;
-use outrider_files::versions::{self, VersionError};
 use outrider_files::{FilesError, VolumeSelector, Volumes, transfer};
+use outrider_process::identity::Identity;
 use outrider_process::runtime::blocking;
 use outrider_repository::{OpenPoint, read_stream};
 use tokio::io::AsyncReadExt;
 
-use crate::views::version_json;
 use crate::with_volumes;
 
 /// Cache size for disk content of one call of the console, in bytes.
 const MEMORY: usize = 32 << 20;
-/// The versions of larger files are compared by size and time.
-const MAX_HASHED_BYTES: u64 = 64 << 20;
 /// Bytes that are passed on at once.
 const BUFFER: usize = 256 << 10;
 /// Name of the file in a zip archive that lists what could not be read.
@@ -52,28 +52,47 @@ impl GuestFiles for ConsoleFiles {
         }))
     }
 
+    fn search_except(
+        &self,
+        access: PointAccess,
+        searched: PointAccess,
+        place: GuestPlace,
+        name: String,
+        limits: AnswerLimits,
+    ) -> BoxFuture<'static, Option<FileResults>> {
+        Box::pin(pairs::search(access, searched, place, name, limits))
+    }
+
     fn identify(
         &self,
         access: PointAccess,
         place: GuestPlace,
-    ) -> BoxFuture<'static, Result<Option<FileVersion>, GuestFilesError>> {
-        Box::pin(read(access, move |volumes| {
-            let path = place.path.as_deref().unwrap_or_default().as_bytes();
-            let choice = choice(volumes, &place)?;
-            match versions::identify(volumes, &choice, path, MAX_HASHED_BYTES) {
-                Ok(found) => Ok(found.map(|version| FileVersion {
-                    disk: choice.disk,
-                    volume: choice.volume,
-                    ..version_json(version)
-                })),
-                Err(VersionError::Open(error)) => Err(failure(error)),
-                Err(VersionError::Read(error)) => Err(failure(error)),
-            }
-        }))
+        known: Option<(PointAccess, String)>,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<PointVersion, GuestFilesError>> {
+        Box::pin(pairs::identify(access, place, known, timeout))
     }
 
-    fn compare(&self, points: [PointAccess; 2]) -> BoxFuture<'static, ComparedFiles> {
-        Box::pin(crate::comparison::compare(points, MEMORY))
+    fn diff(
+        &self,
+        earlier: Option<PointAccess>,
+        later: PointAccess,
+        place: GuestPlace,
+        page: DiffPageRequest,
+    ) -> BoxFuture<'static, Result<FileDiffPage, GuestFilesError>> {
+        Box::pin(pairs::diff(earlier, later, place, page))
+    }
+
+    fn compare(
+        &self,
+        points: [PointAccess; 2],
+        depth: ComparisonDepth,
+    ) -> BoxFuture<'static, ComparedFiles> {
+        Box::pin(crate::comparison::compare(points, depth))
+    }
+
+    fn scanners(&self, identity: &Identity) -> Arc<dyn ScannerFactory> {
+        Arc::new(crate::scanners::ProcessScanners::of(identity))
     }
 
     fn relay(&self, access: PointAccess, reads: RelayReads) -> BoxFuture<'static, ()> {
@@ -139,14 +158,8 @@ fn failure(error: impl Error + 'static) -> GuestFilesError {
             parts.push(text);
         }
     }
-    if let Some(
-        FilesError::NothingReadable { volumes }
-        | FilesError::Nowhere { volumes, .. }
-        | FilesError::UnknownDrive { volumes, .. }
-        | FilesError::Ambiguous { volumes, .. },
-    ) = error.downcast_ref()
-    {
-        parts.extend_from_slice(volumes);
+    if let Some(error) = error.downcast_ref::<FilesError>() {
+        parts[0] = error.with_volumes();
     }
     GuestFilesError(parts.join(": "))
 }
@@ -165,7 +178,7 @@ fn send(
 ) -> Result<(), GuestFilesError> {
     let path = wanted.path.as_deref().unwrap_or("/");
     let place =
-        volumes.locate(&choice(volumes, &wanted)?, path.as_bytes(), true).map_err(failure)?;
+        volumes.require(&choice(volumes, &wanted)?, path.as_bytes(), true).map_err(failure)?;
     let name = place.names().last().map_or_else(
         || format!("disk {} volume {}", place.volume.disk, place.volume.name),
         ToString::to_string,

@@ -1,18 +1,45 @@
 //! Formats volumes and files of a recovery point as JSON, for `--json` and for the console.
 
 use outrider_api::{
-    AlternateStream, FileDetails, FileEntry, FileProperties, FileVersion, GuestFileSystem,
-    GuestVolume, GuestVolumes, SearchMatch,
+    AlternateStream, FileDetails, FileEntry, FileProperties, GuestFileSystem, GuestVolume,
+    GuestVolumes, SearchMatch, UnreadPlace,
 };
 use outrider_disk::guest::{Entry, FileKind, GuestError, GuestTime, Name, Stat};
 use outrider_files::listing::Listing;
 use outrider_files::volumes::path_of;
-use outrider_files::{Volume, Volumes, versions};
+use outrider_files::{Volume, Volumes};
+use outrider_proto::scan::UnreadPart;
+
+/// Counts what was not read, and keeps as much of it as an answer lists.
+#[derive(Debug, Default)]
+pub struct UnreadList {
+    /// The first ones.
+    pub places: Vec<UnreadPlace>,
+    /// Of all.
+    pub count: u64,
+}
+
+impl UnreadList {
+    /// Adds one.
+    pub fn push(&mut self, place: UnreadPlace) {
+        self.count += 1;
+        if self.places.len() < UnreadPlace::MAX_LISTED {
+            self.places.push(place);
+        }
+    }
+}
 
 /// All volumes of a recovery point.
 pub fn volumes_json(volumes: &Volumes) -> GuestVolumes {
     let shown = volumes.volumes.iter().map(|volume| volume_json(volumes, volume));
-    GuestVolumes { volumes: shown.collect(), doubts: volumes.all_doubts() }
+    let unread = Vec::from_iter(volumes.unread().iter().map(|unread| unread_json(&unread.part)));
+
+    GuestVolumes {
+        volumes: shown.collect(),
+        doubts: volumes.all_doubts(),
+        whole: unread.is_empty(),
+        unread,
+    }
 }
 
 /// The drive of a volume, such as `D:`.
@@ -69,16 +96,9 @@ pub fn found_json(
     }
 }
 
-/// A file as one recovery point has it.
-pub fn version_json(version: versions::FileVersion) -> FileVersion {
-    FileVersion {
-        fingerprint: version.fingerprint(),
-        is_hashed: version.hash.is_some(),
-        size_bytes: version.stat.size,
-        modified: version.stat.modified.map(time),
-        disk: None,
-        volume: None,
-    }
+/// Something that was not read.
+pub fn unread_json(part: &UnreadPart) -> UnreadPlace {
+    UnreadPlace { place: part.place.display.clone(), reason: part.reason.clone() }
 }
 
 /// The name of a kind of file.

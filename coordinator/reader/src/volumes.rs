@@ -31,10 +31,9 @@ pub async fn with_volumes<T: Send + 'static>(
         }
     };
     let disks = outrider_files::sources(point.backend(), point.sealer.clone(), &manifest, memory);
-    let mounts = manifest.machine.mounts;
 
     let (result, point) =
-        blocking::spawn(move || work(Volumes::open(disks).with_mounts(mounts), point)).await?;
+        blocking::spawn(move || work(Volumes::open(disks).with_manifest(&manifest), point)).await?;
     point.close().await;
     Ok(result)
 }

@@ -56,7 +56,10 @@ pub enum FilesError {
         volumes: Vec<String>,
     },
     /// No volume has the path.
-    #[error("{path} is on none of the volumes")]
+    #[error(
+        "{path} is on none of the volumes{}",
+        if *is_certain { "" } else { " that can be read" }
+    )]
     Nowhere {
         /// The path.
         path: String,
@@ -111,6 +114,22 @@ impl FilesError {
             }
             Self::Nowhere { is_certain, .. } => *is_certain,
             _ => false,
+        }
+    }
+
+    /// The message, followed by the volumes in question.
+    #[must_use]
+    pub fn with_volumes(&self) -> String {
+        match self {
+            Self::NothingReadable { volumes }
+            | Self::Nowhere { volumes, .. }
+            | Self::UnknownDrive { volumes, .. }
+            | Self::Ambiguous { volumes, .. }
+                if !volumes.is_empty() =>
+            {
+                format!("{self}: {}", volumes.join(": "))
+            }
+            _ => self.to_string(),
         }
     }
 }

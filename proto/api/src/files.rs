@@ -1,8 +1,11 @@
 //! The volumes and files of guests in recovery points.
 
+mod diff;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+pub use self::diff::*;
 use crate::call::{NotJson, calls};
 use crate::general::Empty;
 use crate::jobs::JobAnswer;
@@ -20,6 +23,9 @@ calls! {
     /// the file at `path` in the recovery points of a VM, some at a time
     versions: GET "/files/versions" (FileVersionQuery) -> FileHistory, RestoreOperator,
         example("vm=web&path=/etc/hosts");
+    /// the files that were added, changed, renamed and deleted since an earlier recovery point
+    diff: GET "/files/diff" (FileDiffQuery) -> FileDiff, RestoreOperator,
+        example("vm=web&path=/etc");
     /// the file at `path`, or the folder as a zip archive; without `path`, a stream
     download: GET "/files/download" (FileQuery) -> NotJson, RestoreOperator;
     /// read the beginning of that download, and fail as it would
@@ -41,7 +47,7 @@ calls! {
         confirms;
 }
 
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct FileQuery {
     /// Id of a recovery point.
@@ -57,6 +63,10 @@ pub struct FileQuery {
     pub path: Option<String>,
     /// For searches: a part of the name, or the whole name with `*` and `?`.
     pub name: String,
+    /// For searches: a recovery point that was searched already. The matches that it also has are
+    /// left out, unless the two points cannot be compared in time.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub except: String,
     /// `next` of the previous answer. Send its `point_id` as `point`, and otherwise the same query.
     pub after: String,
 }
@@ -83,6 +93,28 @@ pub struct GuestVolumes {
     pub volumes: Vec<GuestVolume>,
     /// Faults of disks, partition tables and volume groups, and why drive letters are not known.
     pub doubts: Vec<String>,
+    /// Disks and volumes that may hold files, and cannot be read.
+    pub unread: Vec<UnreadPlace>,
+    /// There are none.
+    pub whole: bool,
+}
+
+/// A disk, volume, folder or file that was not read, or only in part.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
+pub struct UnreadPlace {
+    pub place: String,
+    pub reason: String,
+}
+
+impl UnreadPlace {
+    /// The most that an answer lists.
+    pub const MAX_LISTED: usize = 100;
+}
+
+impl std::fmt::Display for UnreadPlace {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}", self.place, self.reason)
+    }
 }
 
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -139,12 +171,14 @@ pub struct DirectoryListing {
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct SearchResults {
     pub found: Vec<SearchMatch>,
-    /// The search has reached its end.
+    /// The search has reached its end, and has read everything, also for the earlier answers.
     pub whole: bool,
-    /// Otherwise it has stopped after 2000 matches or some seconds. Send this as `after` to go on.
+    /// Set if it has stopped after 2000 matches or some seconds. Send it as `after` to go on.
     pub next: Option<String>,
-    /// Directories that could not be read.
+    /// The disks and volumes that cannot be read, and the directories among those of this answer.
     pub troubles: u64,
+    /// The first 100 of them.
+    pub unread: Vec<UnreadPlace>,
     /// Why the place that was searched may not be the one that the guest has there.
     pub doubt: Option<String>,
 }
@@ -165,6 +199,16 @@ pub struct SearchMatch {
     pub full_path: Option<String>,
     #[serde(flatten)]
     pub entry: FileEntry,
+}
+
+impl SearchMatch {
+    /// By volume, and then as a walk through its folders meets them.
+    #[must_use]
+    pub fn order(&self, other: &Self) -> std::cmp::Ordering {
+        let by_volume = (self.disk, &self.volume).cmp(&(other.disk, &other.volume));
+
+        by_volume.then_with(|| self.path.split('/').cmp(other.path.split('/')))
+    }
 }
 
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -220,8 +264,10 @@ pub struct FileVersionQuery {
     pub volume: Option<String>,
     /// The `volume_key` of a volume, instead of `disk` and `volume`.
     pub volume_key: Option<String>,
-    /// The newest recovery point to read: `next_point_id` of the last answer.
+    /// The newest recovery point to read.
     pub point: String,
+    /// `next` of the previous answer, instead of `point`.
+    pub after: String,
 }
 
 /// One path in the recovery points of a VM.
@@ -231,6 +277,11 @@ pub struct FileHistory {
     pub points: Vec<FileInPoint>,
     /// The newest of the points that were not read.
     pub next_point_id: Option<String>,
+    /// Send it as `after` to go on there. Large files then keep their fingerprints.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+    /// None of `points` has an `error`, or anything `unread`.
+    pub whole: bool,
 }
 
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -244,13 +295,23 @@ pub struct FileInPoint {
     pub file: Option<FileVersion>,
     /// Why it is not known what the point has.
     pub error: Option<String>,
+    /// Disks and volumes that may also have the path, and cannot be read.
+    pub unread: Vec<UnreadPlace>,
+}
+
+impl FileInPoint {
+    /// Whether each place that may have the file was read.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        self.error.is_none() && self.unread.is_empty()
+    }
 }
 
 #[derive(Debug, Clone, Serialize, ToSchema)]
 pub struct FileVersion {
     /// Equal in points with the same version.
     pub fingerprint: String,
-    /// Whether that is the BLAKE3 hash of the content. Larger files are compared by size and time.
+    /// Whether that is the BLAKE3 hash of the content. Larger files are compared by their blocks.
     pub is_hashed: bool,
     pub size_bytes: u64,
     pub modified: Option<String>,

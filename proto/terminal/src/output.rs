@@ -151,6 +151,33 @@ pub fn list_result<E>(key: &str, items: impl Iterator<Item = Result<String, E>>)
     Ok(())
 }
 
+/// A [`result`] with a list whose items are printed as they come. `ok` is its last key.
+pub struct StreamedResult {
+    has_items: bool,
+}
+
+impl StreamedResult {
+    /// Begins the result with the list.
+    #[must_use]
+    pub fn begin(key: &str) -> Self {
+        write_part(format_args!("{{{}:[", Value::from(key)));
+        Self { has_items: false }
+    }
+
+    /// Prints the next item.
+    pub fn push(&mut self, item: &impl Serialize) {
+        let separator = if self.has_items { "," } else { "" };
+        write_part(format_args!("{separator}{}", ascii(&to_json(item))));
+        self.has_items = true;
+    }
+
+    /// Ends it with the fields of a non-empty object.
+    pub fn finish(self, ok: bool, fields: &impl Serialize) {
+        let object = to_json(fields);
+        write(&format!("],{},\"ok\":{ok}}}", ascii(&object[1..object.len() - 1])));
+    }
+}
+
 /// Exits if the value has no JSON form, as for a path that is not Unicode.
 fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).unwrap_or_else(|error| {

@@ -1,6 +1,7 @@
 //! `outrider files`: reads files of a VM's guest from a recovery point, without restoring its
 //! disks.
 
+mod diff;
 mod get;
 mod history;
 mod list;
@@ -21,6 +22,8 @@ pub(crate) enum Command {
     Find(search::Args),
     /// Show in which recovery points of a VM a file differs
     Versions(versions::Args),
+    /// Show which files were added, changed, renamed and deleted in a recovery point
+    Diff(diff::Args),
     /// Write one file to standard output or to a file on this machine
     Get(get::Args),
     /// Restore files and folders into a folder on this machine or into an archive
@@ -32,6 +35,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::List(args) => Box::pin(list::run(args, json)).await,
         Command::Find(args) => Box::pin(search::run(args, json)).await,
         Command::Versions(args) => Box::pin(versions::run(args, json)).await,
+        Command::Diff(args) => Box::pin(diff::run(args, json)).await,
         Command::Get(args) => Box::pin(get::run(args, json)).await,
         Command::Restore(args) => Box::pin(restore::run(args, json)).await,
     }

@@ -22,6 +22,13 @@ async fn show(call: Call) -> ApiResult<api::PointAnswer> {
     Ok(call.operator().show_point(&call.parameter("point"))?)
 }
 
+async fn show_previous(call: Call) -> ApiResult<api::PreviousPoint> {
+    let visible = call.visible();
+    let previous = visible.state.previous_point(visible.point(&call.parameter("point"), "")?);
+
+    Ok(api::PreviousPoint { point: previous.map(|point| visible.show_point(point)) })
+}
+
 async fn count_replicas(call: Call) -> ApiResult<api::ReplicaCount> {
     Ok(call.operator().count_replicas(&call.parameter("point")).await?)
 }

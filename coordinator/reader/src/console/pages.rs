@@ -8,11 +8,14 @@ use outrider_api as api;
 use outrider_console::guest_files::{GuestFilesError, GuestPlace};
 use outrider_disk::guest::{FileKind, Name};
 use outrider_files::names::Pattern;
+use outrider_files::volumes::path_of;
 use outrider_files::walk::{WalkStep, walk_from};
 use outrider_files::{GuestFile, Volumes};
 
 use super::{choice, failure};
-use crate::views::{drive, entry_json, found_json, volumes_json};
+use crate::views::{UnreadList, drive, entry_json, found_json, unread_json, volumes_json};
+
+const GAP_MARK: &str = "u";
 
 /// `after` is the number of entries on earlier pages.
 pub(super) fn list(
@@ -27,7 +30,7 @@ pub(super) fn list(
     let skipped =
         if after.is_empty() { 0 } else { after.parse().map_err(|_| invalid_position())? };
     let place =
-        volumes.locate(&choice(volumes, wanted)?, path.as_bytes(), true).map_err(failure)?;
+        volumes.require(&choice(volumes, wanted)?, path.as_bytes(), true).map_err(failure)?;
     if place.found.kind != FileKind::Directory {
         return Err(GuestFilesError(format!("{} is not a directory", place.path())));
     }
@@ -62,16 +65,12 @@ pub(super) fn find(
 ) -> Result<api::FileResults, GuestFilesError> {
     let start = SearchPosition::parse(after).ok_or_else(invalid_position)?;
     let choice = choice(volumes, wanted)?;
-    let places = match &wanted.path {
-        Some(path) => vec![volumes.locate(&choice, path.as_bytes(), true).map_err(failure)?],
-        None => {
-            let chosen = volumes.choose(&choice).map_err(failure)?;
-            chosen.into_iter().filter_map(|volume| volume.root().ok()).collect()
-        }
-    };
+    let under = wanted.path.as_deref().map(str::as_bytes);
+    let (places, skipped) = volumes.search_roots(&choice, under).map_err(failure)?;
 
     let mut found = Vec::new();
-    let mut troubles = 0;
+    let mut unread = UnreadList::default();
+    skipped.iter().for_each(|part| unread.push(unread_json(part)));
     let mut search = |(number, place): (usize, &GuestFile<'_>)| {
         let first = if number == start.place { start.path.as_slice() } else { &[] };
 
@@ -80,7 +79,9 @@ pub(super) fn find(
                 WalkStep::Entry { volume, fs, on_volume, entry } => {
                     let is_full = found.len() >= limit || Instant::now() > until;
                     if is_full && path > first {
-                        return Err(SearchPosition { place: number, path: path.to_vec() });
+                        let follows_gap = start.follows_gap || unread.count > 0;
+                        let path = path.to_vec();
+                        return Err(SearchPosition { place: number, path, follows_gap });
                     }
                     if pattern.fits(&entry.name) {
                         let stat = fs.stat(entry.id);
@@ -88,7 +89,10 @@ pub(super) fn find(
                     }
                 }
                 WalkStep::Note(_) => {}
-                WalkStep::Trouble(_) => troubles += 1,
+                WalkStep::Trouble(reason) => {
+                    let place = format!("{}: {}", place.volume, path_of(path));
+                    unread.push(api::UnreadPlace { place, reason });
+                }
             }
             Ok(())
         })
@@ -98,9 +102,10 @@ pub(super) fn find(
     let doubts = Vec::from_iter(places.iter().flat_map(GuestFile::doubts));
     Ok(api::FileResults::Search(api::SearchResults {
         found,
-        whole: end.is_none(),
+        whole: end.is_none() && unread.count == 0 && !start.follows_gap,
         next: end.map(|end| end.to_string()),
-        troubles,
+        troubles: unread.count,
+        unread: unread.places,
         doubt: Some(doubts.join("; ")).filter(|doubts| !doubts.is_empty()),
     }))
 }
@@ -111,6 +116,8 @@ struct SearchPosition {
     /// Among the volumes that are searched, from 0.
     place: usize,
     path: Vec<Name>,
+    /// Whether something before it could not be read.
+    follows_gap: bool,
 }
 
 impl SearchPosition {
@@ -119,17 +126,18 @@ impl SearchPosition {
             return Some(Self::default());
         }
 
-        let mut parts = text.split('.');
+        let follows_gap = text.starts_with(GAP_MARK);
+        let mut parts = text.strip_prefix(GAP_MARK).unwrap_or(text).split('.');
         let place = parts.next()?.parse().ok()?;
         let path = parts.map(|name| hex::decode(name).ok().map(Name::from_bytes));
-        Some(Self { place, path: path.collect::<Option<_>>()? })
+        Some(Self { place, path: path.collect::<Option<_>>()?, follows_gap })
     }
 }
 
 /// Names can hold any bytes.
 impl fmt::Display for SearchPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.place)?;
+        write!(f, "{}{}", if self.follows_gap { GAP_MARK } else { "" }, self.place)?;
         self.path.iter().try_for_each(|name| write!(f, ".{}", hex::encode(name.as_bytes())))
     }
 }
@@ -145,7 +153,7 @@ mod tests {
     #[test]
     fn a_position_keeps_names_that_are_not_text() {
         let path = vec![Name::from("a.b"), Name::from_bytes(b"M\xfcller\r".to_vec())];
-        let position = SearchPosition { place: 2, path };
+        let position = SearchPosition { place: 2, path, follows_gap: true };
 
         assert_eq!(SearchPosition::parse(&position.to_string()), Some(position));
         assert_eq!(SearchPosition::parse("2.etc"), None);

@@ -125,6 +125,22 @@ impl DiskSource {
 }
 
 impl State {
+    /// The nearest ancestor of a point that is still kept. If none is known, the last backup before
+    /// it that may be one.
+    pub fn previous_point(&self, point: &Point) -> Option<&Point> {
+        let ancestry = point.ancestry.as_deref();
+        let others = self.points.of(&point.vm).filter(|other| other.id != point.id);
+        let ancestors =
+            others.filter_map(|other| Some((ancestry?.rank(other.path().last()?)?, other)));
+        if let Some((_, nearest)) = ancestors.max_by_key(|(rank, _)| *rank) {
+            return Some(nearest);
+        }
+
+        let mut earlier = self.history(&point.vm);
+        earlier.retain(|other| other.taken_ms < point.taken_ms);
+        earlier.into_iter().rfind(|other| !ancestry.is_some_and(|own| own.excludes(other)))
+    }
+
     /// What the disks of an instance descend from now. `None` if that is unknown.
     pub fn ancestry_of_disks(&self, vm: &VmKey) -> Option<Ancestry> {
         self.disk_source(vm).map(|source| source.ancestry)

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use outrider_api::ReadAction;
 use outrider_disk::guest::{FileKind, Stat};
 use outrider_files::folder::{Folder, Options};
 use outrider_files::names::NameRules;
@@ -47,6 +48,7 @@ pub(super) async fn run(mut args: Args, json: bool) -> CommandResult {
         .hint("Name a file with --to."));
     }
     let Args { path, to, overwrite, source } = args;
+    let source = source.reading(ReadAction::GetFiles, &path.to_string_lossy());
     let get = move |opened: &OpenVolumes| get(opened, &path, to.as_deref(), overwrite, json);
     Box::pin(source.with(get)).await
 }

@@ -3,10 +3,10 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use outrider_api::FileEntry;
+use outrider_api::{FileEntry, ReadAction};
 use outrider_disk::guest::FileKind;
 use outrider_files::GuestFile;
-use outrider_reader::views::{drive, entries_json, stat_json, volumes_json};
+use outrider_reader::views::{drive, entries_json, stat_json, unread_json, volumes_json};
 use outrider_terminal::output::{self, bytes};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
@@ -50,10 +50,13 @@ struct Directory {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let path = args.path;
+    let subject = path.as_deref().unwrap_or_default().to_string_lossy().into_owned();
     let list = move |opened: &OpenVolumes| {
         let chosen = opened.choice.disk.is_some() || opened.choice.volume.is_some();
         match path {
-            None if !chosen && opened.volumes.volumes.len() != 1 => volumes(opened, json),
+            None if !chosen && (opened.volumes.volumes.len() != 1 || lacks_volumes(opened)) => {
+                volumes(opened, json)
+            }
             None if !chosen => {
                 let readable = opened.volumes.choose(&opened.choice).map_err(failure)?;
                 // A machine's only volume need not be the one at `/`.
@@ -67,17 +70,29 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
             }
         }
     };
-    Box::pin(args.source.with(list)).await
+    Box::pin(args.source.reading(ReadAction::ListFiles, &subject).with(list)).await
 }
 
+/// Whether a disk cannot be read, so that its volumes are not even known.
+fn lacks_volumes(opened: &OpenVolumes) -> bool {
+    opened.volumes.unread().iter().any(|unread| unread.volume.is_none())
+}
+
+/// A volume that cannot be read has its row, with the reason. So only a missing row is a failure.
 fn volumes(opened: &OpenVolumes, json: bool) -> CommandResult {
+    for unread in opened.volumes.unread().iter().filter(|unread| unread.volume.is_none()) {
+        eprintln!("error: volumes may be missing: {}", unread_json(&unread.part));
+    }
+    let is_complete = !lacks_volumes(opened);
+    let exit_code = if is_complete { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+
     for doubt in opened.volumes.all_doubts() {
         eprintln!("note: {doubt}");
     }
     let volumes = &opened.volumes.volumes;
     if json {
-        opened.print_json(true, &volumes_json(&opened.volumes));
-        return Ok(ExitCode::SUCCESS);
+        opened.print_json(is_complete, &volumes_json(&opened.volumes));
+        return Ok(exit_code);
     }
     if volumes.is_empty() {
         return Err(CommandError::new("no disk of this recovery point has a volume that is known")
@@ -99,7 +114,7 @@ fn volumes(opened: &OpenVolumes, json: bool) -> CommandResult {
     });
     let headers = ["disk", "volume", "drive", "size", "type", "content", "label", "name"];
     output::right(output::table(headers, rows.collect()), &[0, 3]).print();
-    Ok(ExitCode::SUCCESS)
+    Ok(exit_code)
 }
 
 fn directory(opened: &OpenVolumes, place: &GuestFile<'_>, json: bool) -> CommandResult {

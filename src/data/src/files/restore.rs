@@ -93,6 +93,8 @@ struct FileProblem<'a> {
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
     let Args { paths, to, overwrite, owners, no_acls, remote, in_place, source } = args;
+    let subject = Vec::from_iter(paths.iter().map(|path| path.to_string_lossy())).join(", ");
+    let source = source.reading(outrider_api::ReadAction::GetFiles, &subject);
     if let Some(dir) = to.dir.as_deref().filter(|_| remote.is_wanted()) {
         return Box::pin(remote.restore(source, &paths, dir, in_place, no_acls, json)).await;
     }

@@ -6,14 +6,15 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use outrider_api::SearchMatch;
+use outrider_api::{ReadAction, SearchMatch, UnreadPlace};
 use outrider_disk::guest::{Name, Stat};
 use outrider_files::drives::windows_path;
 use outrider_files::names::Pattern;
 use outrider_files::volumes::path_of;
 use outrider_files::walk::{WalkStep, walk};
-use outrider_files::{GuestFile, Volume, VolumeSelector};
-use outrider_reader::views::found_json;
+use outrider_files::{Volume, VolumeSelector};
+use outrider_reader::NameSearch;
+use outrider_reader::views::{UnreadList, found_json, unread_json};
 use outrider_terminal::{CommandError, CommandResult};
 use serde::Serialize;
 
@@ -29,24 +30,20 @@ pub(crate) struct Args {
     #[arg(long, value_name = "PATH")]
     under: Option<OsString>,
     /// Search all recovery points of the VM, and show each file with the newest point that has it
-    #[arg(long, conflicts_with_all = ["point", "before"])]
+    #[arg(long, conflicts_with_all = ["point", "before", "last_clean"])]
     all_points: bool,
     #[command(flatten)]
     source: Source,
 }
 
 #[derive(Serialize)]
-struct SearchOutput<T> {
+struct SearchOutput<T, U> {
     found: Vec<T>,
+    /// Everything was read.
+    whole: bool,
     troubles: u64,
-}
-
-#[derive(Clone)]
-struct Query {
-    pattern: Pattern,
-    under: Option<OsString>,
-    /// Whether it is no error if a point lacks that folder, which may have been deleted with its files.
-    is_folder_optional: bool,
+    /// The first of those.
+    unread: Vec<U>,
 }
 
 /// A file or folder whose name matches.
@@ -63,12 +60,13 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
             .hint("Leave one of them out."));
     }
 
-    let under = args.under.or(folder.map(OsString::from));
-    let query = Query { pattern: Pattern::new(name), under, is_folder_optional: args.all_points };
+    let under = args.under.or(folder.map(OsString::from)).map(OsString::into_encoded_bytes);
+    let query = NameSearch { pattern: Pattern::new(name), under, until: None };
+    let source = args.source.reading(ReadAction::SearchFiles, &args.pattern);
     if args.all_points {
-        return Box::pin(all_points::run(&args.source, &query, json)).await;
+        return Box::pin(all_points::run(&source, &query, json)).await;
     }
-    Box::pin(args.source.with(move |opened| search_one_point(opened, &query, json))).await
+    Box::pin(source.with(move |opened| search_one_point(opened, &query, json))).await
 }
 
 /// Splits `D:\Shares\*.xlsx` or `/etc/host*` after its folder. On Linux, a name may have a backslash.
@@ -80,10 +78,10 @@ fn split_folder(text: &str) -> (Option<&str>, &str) {
     }
 }
 
-fn search_one_point(opened: &OpenVolumes, query: &Query, json: bool) -> CommandResult {
+fn search_one_point(opened: &OpenVolumes, query: &NameSearch, json: bool) -> CommandResult {
     let mut found = Vec::new();
     let mut has_match = false;
-    let troubles = search(opened, query, |one| {
+    let UnreadList { places: unread, count: troubles } = search(opened, query, |one| {
         has_match = true;
         if json {
             found.push(one.details);
@@ -93,7 +91,8 @@ fn search_one_point(opened: &OpenVolumes, query: &Query, json: bool) -> CommandR
     })?;
 
     if json {
-        opened.print_json(troubles == 0, &SearchOutput { found, troubles });
+        let whole = troubles == 0;
+        opened.print_json(whole, &SearchOutput { found, whole, troubles, unread });
     } else if !has_match {
         report_no_match(troubles, DELETED_FILE_HINT);
     }
@@ -116,25 +115,20 @@ fn exit_code(troubles: u64) -> ExitCode {
     if troubles == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Returns the number of volumes and folders that could not be searched completely.
+/// Returns the disks, volumes and folders that could not be searched completely.
 fn search(
     opened: &OpenVolumes,
-    Query { pattern, under, is_folder_optional }: &Query,
+    NameSearch { pattern, under, .. }: &NameSearch,
     mut on_match: impl FnMut(Match),
-) -> Result<u64, CommandError> {
-    let mut troubles = 0;
-    let places = match under {
-        Some(path) => match opened.volumes.locate(&opened.choice, path.as_encoded_bytes(), true) {
-            Err(error) if error.is_absent() && *is_folder_optional => Vec::new(),
-            located => vec![located.map_err(failure)?],
-        },
-        None => {
-            let volumes = opened.volumes.choose(&opened.choice).map_err(failure)?;
-            let places: Vec<_> = volumes.iter().copied().filter_map(root).collect();
-            troubles += (volumes.len() - places.len()) as u64;
-            places
-        }
-    };
+) -> Result<UnreadList, CommandError> {
+    let (places, skipped) =
+        opened.volumes.search_roots(&opened.choice, under.as_deref()).map_err(failure)?;
+    let mut unread = UnreadList::default();
+    for place in skipped.iter().map(unread_json) {
+        eprintln!("error: {} was not searched: {}", place.place, place.reason);
+        unread.push(place);
+    }
+
     let searches_all_volumes = under.is_none() && opened.choice == VolumeSelector::default();
     for place in &places {
         warn(place);
@@ -158,20 +152,17 @@ fn search(
                 }
                 WalkStep::Entry { .. } => {}
                 WalkStep::Note(note) => eprintln!("note: {note}"),
-                WalkStep::Trouble(why) => {
-                    troubles += 1;
-                    eprintln!(
-                        "error: {}: {} was not searched completely: {why}",
-                        place.volume,
-                        path_of(path)
-                    );
+                WalkStep::Trouble(reason) => {
+                    let place = format!("{}: {}", place.volume, path_of(path));
+                    eprintln!("error: {place} was not searched completely: {reason}");
+                    unread.push(UnreadPlace { place, reason });
                 }
             }
             Ok::<(), Infallible>(())
         };
         let Ok(()) = walk(place, &mut each);
     }
-    Ok(troubles)
+    Ok(unread)
 }
 
 /// Without a `full_path`, the guest's mounts do not lead to the file.
@@ -190,15 +181,6 @@ fn line(
 
     let Volume { disk, name: volume, .. } = volume;
     format!("{disk:<4} {volume:<6} {kind:<9} {size:>14} {time:<20} {name}{remark}")
-}
-
-/// The root of a volume. If it cannot be read, the error is reported.
-fn root(volume: &Volume) -> Option<GuestFile<'_>> {
-    let place = volume.root();
-    if let Err(error) = &place {
-        eprintln!("error: {error}");
-    }
-    place.ok()
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! Finds and opens the recovery point, disk and volume that a command works on.
 
 use clap::Args;
+use outrider_api::{ReadAction, ReadPurpose};
 use outrider_disk::guest::GuestError;
 use outrider_files::{FilesError, GuestFile, VolumeSelector, Volumes};
 use outrider_proto::model::find_disk;
-use outrider_reader::with_volumes;
+use outrider_reader::{PointFilesError, VolumeChoice, with_volumes};
 use outrider_repository::OpenPoint;
 use outrider_terminal::CommandError;
 
@@ -53,11 +54,11 @@ pub(super) struct OpenVolumes {
 }
 
 impl Source {
-    /// Turns `--vm` with `--before` into the point that they select.
+    /// Turns `--vm` with `--before` or `--last-clean` into the point that they select.
     pub(super) async fn select_point(&mut self) -> Result<(), CommandError> {
         match self.before {
             Some(before) => self.which.go_back(before, &self.connection.open()?).await,
-            None => Ok(()),
+            None => self.which.resolve_last_clean(&self.offline, &self.connection).await,
         }
     }
 
@@ -70,9 +71,14 @@ impl Source {
 
         let point = Box::pin(self.which.open(&self.offline, &self.connection)).await?.0;
         let (point, number) = Box::pin(select_disk(point, self.disk.as_deref())).await?;
-        self.which = PointSelector { point: Some(point.id.to_string()), vm: None };
+        self.which = PointSelector::of_point(point.id.to_string());
         point.close().await;
         Ok(number)
+    }
+
+    /// Tells the audit log why the command reads.
+    pub(super) fn reading(self, action: ReadAction, subject: &str) -> Self {
+        Self { connection: self.connection.reading(ReadPurpose::new(action, subject)), ..self }
     }
 
     /// Runs `work` on the open recovery point, in a thread that may block on storage.
@@ -89,15 +95,30 @@ impl Source {
         PointSource::connect(&self.offline, &self.connection).await
     }
 
-    /// Like [`Self::with`], for a recovery point that the caller has opened.
-    pub(super) async fn within<T: Send + 'static>(
+    /// Prepares a point that the caller has opened, and finds the chosen volumes in it.
+    pub(super) async fn choose_in(
+        &self,
+        reading: OpenPoint,
+    ) -> Result<(OpenPoint, VolumeChoice), CommandError> {
+        let (reading, choice) = Box::pin(self.numbers_in(reading)).await?;
+        Ok((reading, VolumeChoice::Numbers(choice)))
+    }
+
+    async fn numbers_in(
+        &self,
+        reading: OpenPoint,
+    ) -> Result<(OpenPoint, VolumeSelector), CommandError> {
+        let reading = wait_for_storage(reading);
+        let (reading, disk) = Box::pin(select_disk(reading, self.disk.as_deref())).await?;
+        Ok((reading, VolumeSelector { disk, volume: self.volume.clone() }))
+    }
+
+    async fn within<T: Send + 'static>(
         &self,
         reading: OpenPoint,
         work: impl FnOnce(&OpenVolumes) -> Result<T, CommandError> + Send + 'static,
     ) -> Result<T, CommandError> {
-        let reading = reading.waiting(STORAGE_TIMEOUT, announce_outage);
-        let (reading, disk) = Box::pin(select_disk(reading, self.disk.as_deref())).await?;
-        let choice = VolumeSelector { disk, volume: self.volume.clone() };
+        let (reading, choice) = Box::pin(self.numbers_in(reading)).await?;
         let worked = with_volumes(reading, MEMORY, move |volumes, reading| {
             let opened = OpenVolumes { volumes, choice, reading };
             let result = work(&opened);
@@ -134,8 +155,13 @@ impl OpenVolumes {
 
     /// The file at a path. With `follow`, a link at the end of the path is resolved.
     pub(super) fn locate(&self, path: &[u8], follow: bool) -> Result<GuestFile<'_>, CommandError> {
-        self.volumes.locate(&self.choice, path, follow).map_err(failure)
+        self.volumes.require(&self.choice, path, follow).map_err(failure)
     }
+}
+
+/// Lets reads outlast a short outage of storage.
+pub(super) fn wait_for_storage(point: OpenPoint) -> OpenPoint {
+    point.waiting(STORAGE_TIMEOUT, announce_outage)
 }
 
 /// Finds the number of the disk that `--disk` names. A failure closes the point.
@@ -166,6 +192,14 @@ pub(super) async fn select_disk(
 pub(super) fn warn(place: &GuestFile<'_>) {
     for doubt in place.doubts() {
         eprintln!("note: {}: {doubt}", place.volume);
+    }
+}
+
+/// Like [`failure`], for work on several points.
+pub(super) fn point_failure(error: PointFilesError) -> CommandError {
+    match error {
+        PointFilesError::Files(error) => failure(error),
+        error => error.into(),
     }
 }
 

@@ -1,18 +1,18 @@
 //! `outrider files versions`
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use outrider_api::{FileHistory, FileInPoint, FileVersion};
+use outrider_api::{FileHistory, FileInPoint, ReadAction, ReadPurpose, RecoveryPoint};
 use outrider_files::VolumeSelector;
-use outrider_files::versions::{self, VersionError};
+use outrider_files::versions::VersionRequest;
 use outrider_proto::shell::quote;
-use outrider_reader::views::version_json;
-use outrider_reader::with_volumes;
+use outrider_reader::{PointSequence, PointVersion, VolumeChoice, version_in};
 use outrider_terminal::{CommandError, CommandResult, output};
 
 use super::history::PointSource;
-use super::source::{MEMORY, failure, select_disk};
+use super::source::{MEMORY, point_failure, select_disk};
 use crate::connect::Connection;
 use crate::without_coordinators::OfflineAccess;
 
@@ -32,7 +32,7 @@ pub(crate) struct Args {
     /// Number of the newest recovery points to read
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Compare files up to this size by their content, and larger ones by size and time
+    /// Show a hash of each version up to this size; larger files are only compared
     #[arg(long, default_value = "64MiB", value_name = "SIZE")]
     #[arg(value_parser = outrider_proto::quantity::size)]
     max_size: u64,
@@ -43,22 +43,24 @@ pub(crate) struct Args {
 }
 
 pub(super) async fn run(args: Args, json: bool) -> CommandResult {
-    let source = PointSource::connect(&args.offline, &args.connection).await?;
+    let path = args.path.to_string_lossy();
+    let connection = args.connection.reading(ReadPurpose::new(ReadAction::FileVersions, &path));
+    let source = PointSource::connect(&args.offline, &connection).await?;
     let mut left = source.points(&args.vm).await?;
+    source.expect_point_count(left.len().min(args.limit as usize));
+
+    let sequence = PointSequence::new(MEMORY);
+    let mut reader = VersionReader { args: &args, source: &source, sequence, fingerprint: None };
     let mut points = Vec::new();
     while let Some(point) = left.pop_if(|_| points.len() < args.limit as usize) {
-        let found = Box::pin(read(&source, &point.point_id, &args)).await;
-        let error = found.as_ref().err().map(CommandError::sentence);
-        points.push(FileInPoint {
-            point_id: point.point_id,
-            taken_unix_ms: point.taken_unix_ms,
-            doubts: point.doubts,
-            file: found.unwrap_or_default(),
-            error,
-        });
+        points.push(Box::pin(reader.read(point)).await);
     }
-    let path = args.path.to_string_lossy();
-    let is_complete = points.iter().all(|point| point.error.is_none());
+    reader.sequence.close().await;
+
+    for place in BTreeSet::from_iter(points.iter().flat_map(|point| &point.unread)) {
+        eprintln!("error: {} was not searched: {}", place.place, place.reason);
+    }
+    let is_complete = points.iter().all(FileInPoint::is_whole);
     if is_complete && points.iter().all(|point| point.file.is_none()) {
         let error = CommandError::new(format!(
             "{path} is in none of the newest {} recovery points of VM {:?}",
@@ -71,10 +73,9 @@ pub(super) async fn run(args: Args, json: bool) -> CommandResult {
         ));
     }
     if json {
-        output::result(
-            is_complete,
-            &FileHistory { points, next_point_id: left.pop().map(|point| point.point_id) },
-        );
+        let next_point_id = left.pop().map(|point| point.point_id);
+        let history = FileHistory { points, next_point_id, next: None, whole: is_complete };
+        output::result(is_complete, &history);
     } else {
         show(&points);
         eprintln!("{}", next_step(&args, &points));
@@ -102,22 +103,52 @@ fn next_step(args: &Args, points: &[FileInPoint]) -> String {
     }
 }
 
-async fn read(
-    source: &PointSource,
-    point: &str,
-    args: &Args,
-) -> Result<Option<FileVersion>, CommandError> {
-    let point = source.open(point).await?;
-    let (path, max_size) = (args.path.clone(), args.max_size);
-    let (point, disk) = Box::pin(select_disk(point, args.disk.as_deref())).await?;
-    let choice = VolumeSelector { disk, volume: args.volume.clone() };
-    let found = with_volumes(point, MEMORY, move |volumes, point| {
-        (versions::identify(&volumes, &choice, path.as_encoded_bytes(), max_size), point)
-    });
-    match found.await? {
-        Ok(found) => Ok(found.map(version_json)),
-        Err(VersionError::Open(error)) => Err(failure(error)),
-        Err(VersionError::Read(error)) => Err(error.into()),
+/// Reads points from the newest to the oldest, and compares each with the one before.
+struct VersionReader<'a> {
+    args: &'a Args,
+    source: &'a PointSource,
+    sequence: PointSequence,
+    /// Of the file in the last point that could be read.
+    fingerprint: Option<String>,
+}
+
+impl VersionReader<'_> {
+    async fn read(&mut self, point: RecoveryPoint) -> FileInPoint {
+        let (version, error) = match Box::pin(self.identify(&point.point_id)).await {
+            Ok(version) => {
+                self.fingerprint = version.file.as_ref().map(|file| file.fingerprint.clone());
+                let error = version.uncertainty();
+                (version, error)
+            }
+            Err(error) => (PointVersion::default(), Some(error.sentence())),
+        };
+
+        FileInPoint {
+            point_id: point.point_id,
+            taken_unix_ms: point.taken_unix_ms,
+            doubts: point.doubts,
+            file: version.file,
+            error,
+            unread: version.unread,
+        }
+    }
+
+    async fn identify(&mut self, point_id: &str) -> Result<PointVersion, CommandError> {
+        let point = self.source.open(point_id).await?;
+        let (point, disk) = Box::pin(select_disk(point, self.args.disk.as_deref())).await?;
+        let choice = VolumeSelector { disk, volume: self.args.volume.clone() };
+
+        let request = VersionRequest {
+            path: self.args.path.as_encoded_bytes().to_vec(),
+            max_hashed_bytes: self.args.max_size,
+            until: None,
+        };
+        let fingerprint = self.fingerprint.clone();
+        let found =
+            self.sequence.visit(point, VolumeChoice::Numbers(choice), move |newer, point| {
+                version_in(point, &request, newer.zip(fingerprint.as_deref()))
+            });
+        found.await.map_err(point_failure)
     }
 }
 
@@ -132,7 +163,7 @@ fn show(points: &[FileInPoint]) {
             (_, Some(error)) => format!("unknown: {error}"),
             (None, _) => "no such file".to_owned(),
             (Some(file), _) if file.is_hashed => format!("{:.12}", file.fingerprint),
-            (Some(_), _) => "not compared".to_owned(),
+            (Some(_), _) => "not hashed".to_owned(),
         };
         [
             newest.point_id.clone(),

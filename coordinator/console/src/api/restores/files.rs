@@ -1,17 +1,19 @@
 //! Files of guests in recovery points: lists, searches, downloads and restores.
 
+mod history;
+
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use outrider_api as api;
-use outrider_api::{FileHistory, FileInPoint, FileQuery, FileVersionQuery, PointFiles};
-use outrider_control::protection::flaws;
+use outrider_api::{FileQuery, PointFiles, ReadAction, ReadPurpose};
 use outrider_coordinator::api::operator::FileDestination;
 use outrider_proto::rpc;
 use outrider_proto::workload::WorkloadAction;
 use tokio::sync::oneshot;
 
+use self::history::{diff, search_except, versions};
 use crate::error::{ApiError, ApiResult};
 use crate::guest_files::{FileSelection, GuestFilesError, GuestPlace, PointAccess};
 use crate::http::call::Call;
@@ -23,9 +25,6 @@ use crate::http::route::Route;
 const MAX_ENTRIES: usize = 2_000;
 /// Followers that forward a call wait a little longer for the answer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(12);
-/// No further recovery point is opened for the versions of a file after this time.
-const VERSIONS_TIMEOUT: Duration = Duration::from_secs(3);
-const MAX_AUDITED_PATH_CHARS: usize = 300;
 /// A download is aborted when its client takes nothing for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -35,8 +34,10 @@ pub(crate) fn routes() -> Vec<Route> {
 
 async fn list(call: Call, query: FileQuery) -> ApiResult<PointFiles> {
     let selection = FileSelection::List { limit: MAX_ENTRIES, after: query.after.clone() };
+    let purpose =
+        ReadPurpose::new(ReadAction::ListFiles, query.path.as_deref().unwrap_or_default());
 
-    select(&call, query, selection).await
+    select(&call, query, selection, &purpose).await
 }
 
 async fn search(call: Call, query: FileQuery) -> ApiResult<PointFiles> {
@@ -45,63 +46,24 @@ async fn search(call: Call, query: FileQuery) -> ApiResult<PointFiles> {
         return Err(ApiError::bad_request("send a part of the `name` to search for"));
     }
 
-    let after = query.after.clone();
-    let selection =
-        FileSelection::Search { name, limit: MAX_ENTRIES, timeout: SEARCH_TIMEOUT, after };
-    select(&call, query, selection).await
-}
-
-async fn versions(
-    call: Call,
-    FileVersionQuery { vm, path, disk, volume, volume_key, point }: FileVersionQuery,
-) -> ApiResult<FileHistory> {
-    if path.is_empty() || vm.is_empty() {
-        return Err(ApiError::bad_request("name the VM and the file: `vm`, `path`"));
-    }
-    let visible = call.visible();
+    let purpose = ReadPurpose::new(ReadAction::SearchFiles, &name);
     let began = Instant::now();
-    let first =
-        (!point.is_empty()).then(|| visible.point(&point, "")).transpose()?.map(|point| point.id);
-    let mut left = visible.state.history(&visible.vm(&vm)?);
-    while left.pop_if(|point| first.is_some_and(|first| point.id != first)).is_some() {}
-    if first.is_some() && left.is_empty() {
-        return Err(ApiError::bad_request(format!("{point} is not a backup of VM {vm:?}")));
+    if let Some(found) = search_except(&call, &query, &name, &purpose).await? {
+        return Ok(found);
     }
 
-    let _permit = call.console.files.permit()?;
-    let mut points = Vec::new();
-    while let Some(point) = left.pop_if(|_| points.is_empty() || began.elapsed() < VERSIONS_TIMEOUT)
-    {
-        let query = FileQuery {
-            point: point.id.to_string(),
-            disk,
-            volume: volume.clone(),
-            volume_key: volume_key.clone(),
-            path: Some(path.clone()),
-            ..FileQuery::default()
-        };
-        let found =
-            call.console.files.source.identify(access(&call, &query).await?, place(query)).await;
-        let error = found.as_ref().err().map(ToString::to_string);
-        points.push(FileInPoint {
-            point_id: point.id.to_string(),
-            taken_unix_ms: point.taken_ms,
-            doubts: flaws::doubts(&visible.state, point),
-            file: found.unwrap_or_default(),
-            error,
-        });
-    }
-    Ok(FileHistory { points, next_point_id: left.last().map(|point| point.id.to_string()) })
+    let timeout = SEARCH_TIMEOUT.saturating_sub(began.elapsed());
+    let after = query.after.clone();
+    let selection = FileSelection::Search { name, limit: MAX_ENTRIES, timeout, after };
+    select(&call, query, selection, &purpose).await
 }
 
 async fn download(call: Call, query: FileQuery) -> ApiResult<FileDownload> {
     let path = downloaded_path(&call, &query)?;
     let files = &call.console.files;
     let permit = files.permit()?;
-    let access = access(&call, &query).await?;
-    let vm = access.reply.point.as_ref().map(|point| point.vm_name.as_str()).unwrap_or_default();
-    let path: String = path.chars().take(MAX_AUDITED_PATH_CHARS).collect();
-    call.operator().note("download files", &format!("{vm}: {path}")).await?;
+    let purpose = ReadPurpose::new(ReadAction::DownloadFiles, path).once();
+    let access = access(&call, &query, &purpose).await?;
 
     let (head, begun) = oneshot::channel();
     let (failed, failure) = oneshot::channel();
@@ -136,7 +98,7 @@ async fn download(call: Call, query: FileQuery) -> ApiResult<FileDownload> {
 async fn check_download(call: Call, query: FileQuery) -> ApiResult<api::Empty> {
     downloaded_path(&call, &query)?;
     let _permit = call.console.files.permit()?;
-    let access = access(&call, &query).await?;
+    let access = access(&call, &query, &ReadPurpose::new(ReadAction::Incidental, "")).await?;
 
     let trial = TrialDownload::default();
     let has_enough = trial.has_enough();
@@ -190,9 +152,14 @@ async fn restore_onto_host(
     Ok(call.operator().restore_files(FileDestination::Host(&host), request).await?)
 }
 
-async fn select(call: &Call, query: FileQuery, selection: FileSelection) -> ApiResult<PointFiles> {
+async fn select(
+    call: &Call,
+    query: FileQuery,
+    selection: FileSelection,
+    purpose: &ReadPurpose,
+) -> ApiResult<PointFiles> {
     let _permit = call.console.files.permit()?;
-    let access = access(call, &query).await?;
+    let access = access(call, &query, purpose).await?;
     let rpc::Point { point_id, vm_name, taken_unix_ms, .. } =
         access.reply.point.clone().unwrap_or_default();
     let files = call.console.files.source.select(access, place(query), selection).await?;
@@ -200,22 +167,26 @@ async fn select(call: &Call, query: FileQuery, selection: FileSelection) -> ApiR
 }
 
 /// Access to the recovery point on behalf of the caller.
-async fn access(call: &Call, query: &FileQuery) -> ApiResult<PointAccess> {
+async fn access(call: &Call, query: &FileQuery, purpose: &ReadPurpose) -> ApiResult<PointAccess> {
     if query.point.is_empty() && query.vm.is_empty() {
         return Err(ApiError::bad_request(
             "name a recovery point (`point`), or a VM for its newest one (`vm`)",
         ));
     }
-    let point_id = call.visible().point(&query.point, &query.vm)?.id.to_string();
+    let point = call.visible().point(&query.point, &query.vm)?.id;
+    let point_id = point.to_string();
+    let operator = call.operator().reading(purpose.clone());
+
     let files = &call.console.files;
     let now = call.console.now_ms();
     let identity = Arc::clone(&call.console.identity);
     let key = (call.caller_name(), point_id.clone());
     if let Some(reply) = files.recent_access(&key, now) {
+        operator.record_read(point).await?;
         return Ok(PointAccess { reply, identity });
     }
     // The ticket is for this coordinator, which reads on behalf of the user.
-    let reader = call.operator().on_behalf_of(identity.peer().name.clone());
+    let reader = operator.on_behalf_of(identity.peer().name.clone());
     let request = outrider_api::ReadAccessRequest { point_id, ..Default::default() };
     let reply = Arc::new(reader.grant_access(request).await?.access.0);
     files.remember_access(key, Arc::clone(&reply), now);

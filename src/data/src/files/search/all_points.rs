@@ -1,14 +1,16 @@
 //! `outrider files find --all-points`, for a file that was deleted at an unknown time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use outrider_api::SearchMatch;
+use outrider_api::{SearchMatch, UnreadPlace};
+use outrider_files::drives::windows_path;
+use outrider_reader::{ChosenPoint, NameSearch, PointFilesError, PointSequence, SearchEvent};
 use outrider_terminal::{CommandError, CommandResult, output};
 use serde::Serialize;
 
-use super::{Match, Query, SearchOutput, exit_code, report_no_match, search};
+use super::{Match, SearchOutput, exit_code, line, report_no_match};
 use crate::files::history::PointSource;
-use crate::files::source::{OpenVolumes, Source};
+use crate::files::source::{MEMORY, Source, point_failure};
 
 /// A match, with the newest recovery point that has it.
 #[derive(Serialize)]
@@ -19,7 +21,23 @@ struct LastMatch {
     details: SearchMatch,
 }
 
-pub(super) async fn run(source: &Source, query: &Query, json: bool) -> CommandResult {
+/// A place, with the recovery points in which it was not searched.
+#[derive(Serialize)]
+struct UnreadInPoints {
+    #[serde(flatten)]
+    place: UnreadPlace,
+    point_ids: Vec<String>,
+}
+
+/// What one point adds to the search.
+#[derive(Default)]
+struct PointResult {
+    matches: Vec<Match>,
+    unread: Vec<UnreadPlace>,
+    notes: Vec<String>,
+}
+
+pub(super) async fn run(source: &Source, query: &NameSearch, json: bool) -> CommandResult {
     let vm = source.which.vm.as_deref().unwrap_or_default();
     let history = Box::pin(source.connect()).await?;
     let points = history.points(vm).await?;
@@ -27,33 +45,56 @@ pub(super) async fn run(source: &Source, query: &Query, json: bool) -> CommandRe
         return Err(CommandError::new(format!("VM {vm:?} has no recovery point"))
             .hint("`outrider point list` shows which VMs have any."));
     }
+    history.expect_point_count(points.len());
 
+    let mut sequence = PointSequence::new(MEMORY);
     let mut seen_files = BTreeSet::new();
+    let mut seen_notes = BTreeSet::new();
     let mut found = Vec::new();
-    let mut troubles = 0;
+    let mut unread = BTreeMap::<UnreadPlace, Vec<String>>::new();
     for point in points.iter().rev() {
-        let searched = Box::pin(search_point(source, &history, &point.point_id, query)).await;
-        let SearchOutput { found: mut matches, troubles: point_troubles } =
-            searched.unwrap_or_else(|error| not_searched(&point.point_id, &error));
-        troubles += point_troubles;
+        let id = &point.point_id;
+        let searched = Box::pin(search_point(source, &history, &mut sequence, id, query)).await;
+        let mut result = searched.unwrap_or_else(|error| not_searched(id, &error));
 
-        matches.retain(|Match { details, .. }| {
-            seen_files.insert((details.disk, details.volume.clone(), details.path.clone()))
+        for note in result.notes.into_iter().filter(|note| seen_notes.insert(note.clone())) {
+            eprintln!("note: {note}");
+        }
+        for place in result.unread {
+            let point_ids = unread.entry(place).or_insert_with_key(|place| {
+                eprintln!("error: {} was not searched: {}", place.place, place.reason);
+                Vec::new()
+            });
+            point_ids.push(id.clone());
+        }
+
+        result.matches.retain(|Match { details, .. }| {
+            seen_files.insert((details.volume_key.clone(), details.path.clone()))
         });
         if json {
-            found.extend(matches.into_iter().map(|Match { details, .. }| LastMatch {
-                point_id: point.point_id.clone(),
+            found.extend(result.matches.into_iter().map(|Match { details, .. }| LastMatch {
+                point_id: id.clone(),
                 taken_unix_ms: point.taken_unix_ms,
                 details,
             }));
-        } else if !matches.is_empty() {
-            println!("last in point {} of {}:", point.point_id, output::time(point.taken_unix_ms));
-            matches.iter().for_each(|one| println!("{}", one.line));
+        } else if !result.matches.is_empty() {
+            println!("last in point {id} of {}:", output::time(point.taken_unix_ms));
+            result.matches.iter().for_each(|one| println!("{}", one.line));
         }
     }
+    sequence.close().await;
 
+    let troubles = unread.values().map(|point_ids| point_ids.len() as u64).sum();
+    let incomplete_points = BTreeSet::from_iter(unread.values().flatten()).len();
+    if incomplete_points > 0 {
+        let total = points.len();
+        eprintln!("{incomplete_points} of {total} recovery points were not searched completely");
+    }
     if json {
-        output::result(troubles == 0, &SearchOutput { found, troubles });
+        let unread =
+            unread.into_iter().map(|(place, point_ids)| UnreadInPoints { place, point_ids });
+        let whole = troubles == 0;
+        output::result(whole, &SearchOutput { found, whole, troubles, unread: unread.collect() });
     } else if seen_files.is_empty() {
         report_no_match(troubles, "All recovery points were searched; try a shorter name or path.");
     }
@@ -63,20 +104,45 @@ pub(super) async fn run(source: &Source, query: &Query, json: bool) -> CommandRe
 async fn search_point(
     source: &Source,
     history: &PointSource,
-    point: &str,
-    query: &Query,
-) -> Result<SearchOutput<Match>, CommandError> {
+    sequence: &mut PointSequence,
+    point_id: &str,
+    query: &NameSearch,
+) -> Result<PointResult, CommandError> {
+    let (point, choice) = Box::pin(source.choose_in(history.open(point_id).await?)).await?;
     let query = query.clone();
-    let work = move |opened: &OpenVolumes| {
-        let mut found = Vec::new();
-        let troubles = search(opened, &query, |one| found.push(one))?;
-        Ok(SearchOutput { found, troubles })
-    };
-    Box::pin(source.within(history.open(point).await?, work)).await
+
+    let searched = sequence.visit(point, choice, move |newer, point| search(&query, newer, point));
+    searched.await.map_err(point_failure)
+}
+
+fn search(
+    query: &NameSearch,
+    newer: Option<&ChosenPoint>,
+    point: &ChosenPoint,
+) -> Result<PointResult, PointFilesError> {
+    let mut result = PointResult::default();
+    query.run(newer, point, |event| match event {
+        SearchEvent::Match(details, file) => {
+            let names = file.names();
+            let letter = point.files.volumes.drive_letter(file.volume);
+            let on_drive = letter.map(|letter| windows_path(letter, &names));
+            let shown_path = on_drive.or_else(|| details.full_path.clone());
+
+            let line = line(file.volume, &names, shown_path, Some(&file.stat));
+            result.matches.push(Match { details, line });
+        }
+        SearchEvent::Unread(place) => result.unread.push(place),
+        SearchEvent::Note(note) => result.notes.push(note),
+    })?;
+
+    result.matches.sort_by(|one, other| one.details.order(&other.details));
+    Ok(result)
 }
 
 /// One unreadable point does not end the search.
-fn not_searched(point: &str, error: &CommandError) -> SearchOutput<Match> {
-    eprintln!("error: recovery point {point} was not searched: {}", error.sentence());
-    SearchOutput { found: Vec::new(), troubles: 1 }
+fn not_searched(point_id: &str, error: &CommandError) -> PointResult {
+    let place =
+        UnreadPlace { place: format!("recovery point {point_id}"), reason: error.sentence() };
+
+    PointResult { unread: vec![place], ..PointResult::default() }
 }
