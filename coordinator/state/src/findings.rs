@@ -287,7 +287,7 @@ impl State {
 
         let keys = self.keys_of_workload(vm);
         let is_staying = |point: &Point| Some(point.id) != leaving && keys.contains(&point.vm);
-        let is_in_use = keys.iter().any(|key| self.vms.contains_key(key))
+        let is_in_use = keys.iter().any(|key| self.vms.contains_key(*key))
             || keys.iter().flat_map(|key| self.points.of(key)).any(is_staying)
             || self.retention.deleted.values().any(|deleted| is_staying(&deleted.point))
             || self.offsite.own_copies().any(|(_, copy)| keys.contains(&copy.vm));

@@ -166,7 +166,7 @@ async fn a_reader_of_a_target_learns_which_copy_is_the_last_clean_one() {
     if !have_tools() {
         return;
     }
-    let fabric = Fabric::start(one_host()).await;
+    let mut fabric = Fabric::start(one_host()).await;
     let kit = fabric.recovery_kit().await;
     let points = back_up_days(&fabric, "web", &[false, false, true]).await;
     let nas = fabric.dir().join("nas");

@@ -11,7 +11,7 @@ use outrider_state::retention::moment;
 
 use crate::alarm::{Alarm, AlarmCode};
 
-pub fn alarms(state: &State) -> Vec<Alarm> {
+pub(super) fn alarms(state: &State) -> Vec<Alarm> {
     let mut by_vm = BTreeMap::<&VmKey, Vec<&Finding>>::new();
     for (vm, finding) in state.open_findings() {
         by_vm.entry(vm).or_default().push(finding);

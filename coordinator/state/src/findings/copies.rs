@@ -133,17 +133,17 @@ impl State {
         };
         let Some((instance, place)) = of_point.or_else(of_copy) else { return };
 
-        let mut firsts = self.findings_of(instance).flat_map(|finding| &finding.firsts);
-        let mut own_marks = self.marks_of(instance).filter(|mark| !mark.is_carried);
+        let firsts = self.findings_of(instance).flat_map(|finding| &finding.firsts);
+        let own_marks = self.marks_of(instance).filter(|mark| !mark.is_carried);
+        let known_places = Vec::from_iter(firsts.chain(own_marks.map(|mark| &mark.place)));
+
         let (kind, reason, is_known) = match verdict {
             ScanVerdict::Tainted => {
-                let is_known = firsts.any(|first| self.follows(&place, first))
-                    || own_marks.any(|mark| self.follows(&place, &mark.place));
+                let is_known = known_places.iter().any(|known| self.follows(&place, known));
                 (MarkKind::Suspect, "it had or followed a finding", is_known)
             }
             ScanVerdict::LastClean => {
-                let is_known = firsts.next().is_some() || own_marks.next().is_some();
-                (MarkKind::Clean, "it was the last clean one", is_known)
+                (MarkKind::Clean, "it was the last clean one", !known_places.is_empty())
             }
         };
         if is_known {

@@ -150,7 +150,7 @@ fn job(
     destination: FileDestination<'_>,
     request: api::FileRestoreRequest,
 ) -> Result<NewJob, Status> {
-    let api::FileRestoreRequest { point, vm, paths, disk, volume, folder, no_acls } = request;
+    let api::FileRestoreRequest { point, vm, paths, disk, volume, folder, no_acls, .. } = request;
     let size: usize = paths.iter().chain([&folder, &volume]).map(|text| text.len() + 1).sum();
     if paths.is_empty() || size > MAX_PATHS_BYTES {
         return Err(Status::invalid_argument(

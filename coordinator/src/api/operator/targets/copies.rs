@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use outrider_api as api;
 use outrider_proto::error_code;
-use outrider_proto::ids::{PointId, TargetId};
+use outrider_proto::ids::{PointId, TargetId, VmKey};
 use outrider_proto::risk::Risk;
 use outrider_proto::status::status;
 use outrider_proto::target::Usage;
