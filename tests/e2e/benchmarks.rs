@@ -1,6 +1,8 @@
 //! The benchmarks that run a fabric of processes, at sizes at which only their counts mean something.
 #![cfg(target_os = "linux")]
 
+mod scans;
+
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;

@@ -6,7 +6,7 @@ mod yara;
 
 use outrider_proto::scan::{MAX_RULE_BYTES, RuleCounts, RuleError, RuleFile, RuleKind};
 
-pub(crate) use self::hashes::{Digests, HashList};
+use self::hashes::HashList;
 use self::names::NameList;
 pub(crate) use self::yara::{FileContext, YaraOutcome, YaraRules};
 

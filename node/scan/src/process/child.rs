@@ -31,7 +31,6 @@ struct Session {
 }
 
 /// Serves the parent until it closes standard input, or ends. No other thread may exist yet.
-#[must_use]
 pub fn serve() -> ExitCode {
     // A panic in any thread is a crash, which the parent handles.
     let print_panic = std::panic::take_hook();

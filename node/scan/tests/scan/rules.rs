@@ -18,7 +18,7 @@ fn an_error_names_its_file_and_line() {
     for (text, expected) in [
         ("\r\n\r\nrule b { condition }\r\n", "line 3: syntax error"),
         ("rule b {\n condition: true\n", "line 2: syntax error"),
-        (&format!("{valid}{valid}"), "line 2: rule a is already declared"),
+        (&format!("{valid}{valid}"), "line 2: rule `a` is already declared"),
         (&format!("{rewritten}\nrule b {{ condition: c }}"), "line 7: unknown identifier"),
         ("\nimport \"cuckoo\"", "line 2: unknown import cuckoo"),
         ("\ninclude \"/etc/passwd\"", "line 2: it includes \"/etc/passwd\", which is not among"),
