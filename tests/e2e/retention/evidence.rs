@@ -11,7 +11,7 @@ use super::unusual_change::encrypt;
 /// Runs a command, whatever its result, and returns the audit entries that it has made.
 fn entries_of(fabric: &Fabric, command: &str) -> Vec<String> {
     let last_number = done(fabric, &["audit"])["entries"][0]["number"].as_u64();
-    cli(fabric, &Vec::from_iter(command.split(' ')));
+    let _outcome = cli(fabric, &Vec::from_iter(command.split(' ')));
 
     let log = done(fabric, &["audit"]);
     let entries = log["entries"].as_array().expect("entries").iter();
