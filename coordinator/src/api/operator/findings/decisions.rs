@@ -98,6 +98,7 @@ impl OperatorService {
         decision: Decision,
     ) -> Result<api::FindingEffects, Status> {
         let vms = concerned_vms(before, &decision.change);
+        let replaced_marks = replaced_marks(before, &decision.change);
         let change = Change::Findings(Box::new(decision.change));
         let mut after = before.clone();
         after.apply(Command { at_ms: self.now(), change: change.clone() });
@@ -114,12 +115,21 @@ impl OperatorService {
         };
 
         decide(|facts| {
-            let shown = json!({
-                "decision": decision.identity,
-                "vms": effects.vms,
-                "releases_points": released_points > 0,
-            });
-            facts.topic("findings and marks").add("decision", "", &shown);
+            let shown =
+                json!({ "decision": decision.identity, "releases_points": released_points > 0 });
+            facts.topic("findings and marks").add("decision", "the request", &shown);
+
+            let outcomes = facts.topic("last clean points");
+            for vm in &effects.vms {
+                let last_clean = vm.last_clean.as_ref().map(|point| &point.point_id);
+                let shown = json!({ "open_findings": vm.open_findings, "last_clean": last_clean });
+                outcomes.add(&vm.vm, &vm.vm_name, &shown);
+            }
+
+            let marks = facts.topic("replaced marks");
+            for (point, mark) in &replaced_marks {
+                marks.add(point, &format!("recovery point {point:.8}"), &json!({ "mark": mark }));
+            }
         })?;
         if decision.dry_run || decision.changed == 0 {
             return Ok(effects);
@@ -246,6 +256,21 @@ pub(in crate::api::operator) fn concerned_vms(
             state.selected_findings(findings).into_iter().map(|(vm, _)| vm.clone()).collect()
         }
     }
+}
+
+/// The id of each point that a change marks, and its present mark in words.
+fn replaced_marks(state: &State, change: &FindingChange) -> Vec<(String, Option<String>)> {
+    let FindingChange::Mark { points, .. } = change else { return Vec::new() };
+    let marks = BTreeMap::from_iter(state.all_marks().map(|(_, mark)| (mark.place.id, mark)));
+
+    let present_mark = |point: &PointId| {
+        let words = marks.get(point).map(|mark| {
+            let kind = if mark.kind == MarkKind::Clean { "clean" } else { "suspect" };
+            format!("{kind}, by {}: {}", mark.by, mark.reason)
+        });
+        (point.to_string(), words)
+    };
+    points.iter().map(present_mark).collect()
 }
 
 fn effect_on(state: &State, vm: &VmKey) -> api::VmFindingEffect {

@@ -22,6 +22,7 @@ pub(in crate::api::operator) fn finding(
         vm_name: vm_name(state, vm),
         rule: finding.rule.clone(),
         rule_sets: finding.rule_sets.iter().map(|rules| rules.name.clone()).collect(),
+        rules_digests: finding.rule_sets.iter().map(|rules| rules.digest.clone()).collect(),
         path: file.map(|file| file.display.clone()).unwrap_or_default(),
         is_unlisted: finding.file.is_none(),
         size_bytes: finding.size_bytes,

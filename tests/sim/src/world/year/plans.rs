@@ -61,7 +61,7 @@ impl RestoreCommand {
             point_ids: chosen.into_iter().map(|wanted| wanted.point_id).collect(),
             before_unix_ms: request.before_unix_ms,
             before_change: request.before_change,
-            last_clean: false,
+            last_clean: request.last_clean,
             will_confirm: request.will_confirm,
         })
     }
