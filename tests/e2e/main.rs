@@ -22,6 +22,7 @@ mod qemu;
 mod restore;
 mod retention;
 mod rollback;
+mod scans;
 mod security;
 mod standby;
 mod storage;

@@ -2,6 +2,7 @@
 
 use outrider_proto::scan::ScanProgress;
 use outrider_state::State;
+use outrider_state::scans::Scan;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -42,7 +43,7 @@ impl ScanMetrics {
     pub(crate) fn update(&self, state: &State) {
         self.open.set(gauge(state.scans.open().len()));
         self.waiting_points
-            .set(gauge(state.scans.open().map(|scan| scan.remaining_points()).sum()));
+            .set(gauge(state.scans.open().map(Scan::remaining_points).sum()));
     }
 
     /// Counts an attempt that has ended.

@@ -75,6 +75,7 @@ const SETTINGS: &[Setting] = &[
     (&["--test-restore-check", "disks"], r#"{"policy": {"prove": {"how": "disks"}}}"#, &["policy.prove.how"]),
     (&["--lock-for", "1h"], r#"{"lock_for_ms": 3600000}"#, &["lock_for_ms"]),
     (&["--own-keys"], r#"{"own_keys": true}"#, &["own_keys"]),
+    (&["--scan-with", "tools"], r#"{"scan_rules": ["tools"]}"#, &["scan_rules"]),
     (&["--only-for", "web", "--truncate-logs=false"], "", &["own_policies"]),
     (&["--like-group", "web"], "", &["own_policies"]),
     (&["--keep-last", "1"], r#"{"keep": {"last": 1}}"#, &["keep.last"]),
@@ -122,6 +123,8 @@ async fn an_edit_changes_only_what_it_names_and_the_same_edit_again_changes_noth
     let address = console(&mut fabric, 0).await;
     let admin = Client::new(address, &fabric.identity(Role::Operator, "op"));
     let admin = logged_in(&admin, "root", &user(&fabric, "root", "admin").await);
+    let rules = json!({ "files": [{ "name": "names.txt", "text": "tool.exe" }] });
+    admin.call("POST", "/api/v1/scan-rules/tools", &rules);
 
     for is_http in [false, true] {
         let new =

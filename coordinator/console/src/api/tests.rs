@@ -19,7 +19,7 @@ fn grpc_is_only_for_members() {
 
     assert_eq!(
         Vec::from_iter(BTreeSet::from_iter(services)).join(" "),
-        "Agent Certificates Discovery Enrolment Passing Pulls Raft Retrievals \
+        "Agent Certificates Discovery Enrolment Passing Pulls Raft Retrievals Scans \
          StorageRegistry Streams",
         "declare a call of operators with `calls!`; CONTRIBUTING.md explains it"
     );
@@ -47,7 +47,7 @@ fn each_role_below_admin_may_make_these_changes_and_no_others() {
                     POST /restores/disk, POST /restores/disk/plan, \
                     POST /restores/plan, POST /rollbacks, \
                     POST /rollbacks/bulk, POST /rollbacks/bulk/plan, POST /rollbacks/plan, \
-                    POST /standbys/operations, \
+                    POST /scans, POST /standbys/operations, \
                     POST /standbys/plan, POST /targets/{target}/retrieve, POST /vms/{vm}/start";
     let mut before = BTreeSet::new();
     for (role, added) in [

@@ -10,7 +10,7 @@ use outrider_proto::time::{DAY_MS, MINUTE_MS};
 use outrider_state::groups::Group;
 use outrider_state::groups::roster::MembershipIndex;
 use outrider_state::points::Point;
-use outrider_state::scans::{MAX_SCAN_POINTS, NewScan, ScanChange, rules};
+use outrider_state::scans::{MAX_SCAN_POINTS, NewScan, Scan, ScanChange, rules};
 use outrider_state::{Change, State};
 
 use crate::action::Action;
@@ -42,7 +42,7 @@ impl AutomaticSearch {
         self.not_before = cx.now.monotonic + MIN_SEARCH_PAUSE.max(SEARCH_PAUSE_PER_VM * vm_count);
 
         let open_scans = state.scans.open().filter(|scan| scan.is_automatic());
-        let busy_vms = BTreeSet::from_iter(open_scans.flat_map(|scan| scan.workloads()));
+        let busy_vms = BTreeSet::from_iter(open_scans.flat_map(Scan::workloads));
 
         let idle_vms = scanned_vms(state).filter(|(vm, _)| !busy_vms.contains(vm));
         let starts = idle_vms.filter_map(|(vm, group)| {

@@ -157,8 +157,8 @@ impl State {
         if self.scans.open.contains_key(&id) {
             return Ok(());
         }
-        let requested = self.scans.open().filter(|scan| !scan.is_automatic());
-        if by.is_some() && requested.count() >= MAX_OPEN_SCANS {
+        let requested_count = self.scans.open().filter(|scan| !scan.is_automatic()).count();
+        if by.is_some() && requested_count >= MAX_OPEN_SCANS {
             return Err(ScanRefusal::TooManyScans);
         }
 

@@ -36,6 +36,8 @@ impl Setup {
         let lab = fabric.lab_process.ready().await.addresses["lab"];
         let settings = format!("[lab]\naddress = \"{lab}\"\n");
         std::fs::write(fabric.dir().join("lab-settings.toml"), settings).expect("written");
+        std::fs::write(fabric.dir().join("names.txt"), "tool.exe\n").expect("written");
+        std::fs::write(fabric.dir().join("found.txt"), "hosts\n").expect("written");
         let identity = fabric.identity(Role::Operator, "op");
         let anonymous = Client::new(console(&mut fabric, 0).await, &identity);
         let client = anonymous.with("content-type: application/json");

@@ -184,6 +184,7 @@ pub fn job(state: &State, outlook: &JobOutlook, job: &Job) -> api::Job {
         steps: Vec::new(),
         outline: None,
         way_back: way_back::describe(state, job, outlook.delete_delay_ms),
+        scan: None,
     }
 }
 

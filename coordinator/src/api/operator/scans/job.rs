@@ -27,7 +27,7 @@ pub(in crate::api::operator) fn view(state: &State, outlook: &JobOutlook, scan: 
     };
     let has_failed = scan.end.as_ref().is_some_and(|end| end.end == JobEnd::Failed);
     let code = if counts.done_points == counts.points { &SCAN_INCOMPLETE } else { &RULES_REFUSED };
-    let code = Some(code).filter(|_| has_failed);
+    let code = has_failed.then_some(code);
 
     let host = Vec::from_iter(activity.coordinators.keys().map(String::as_str)).join(", ");
     let vm = scan.single_vm();
