@@ -30,6 +30,8 @@ export function findingNotice(/** @type {ScannedVm} */ { vm, points, findingCoun
   if (findingCount === 0 && !isMarked) return null;
 
   const { point, unknown, notes, is_affected: isAffected } = lastClean;
+  // The first note only names the point.
+  const limits = notes.slice(1);
   const cause = findingCount > 0 ? t("timeline.findings", { n: findingCount }) : t("timeline.marked");
   const verdict = point ? `${t("option.last-clean")}: ${pointLabel(point)}` : t("lastCleanUnknown");
   const restore = h(
@@ -42,7 +44,7 @@ export function findingNotice(/** @type {ScannedVm} */ { vm, points, findingCoun
     point && isAffected && may("restore-operator") && restore,
     findingCount > 0 && h("a", { class: "button", href: address("findings", { vm: wanted }) }, t("findings")),
   ];
-  const text = problem({ what: `${cause} ${verdict}`, next: point ? notes.join("; ") : unknown, actions });
+  const text = problem({ what: `${cause} ${verdict}`, next: point ? limits.join(" ") : unknown, actions });
   return h("div", { class: `notice ${isAffected ? "bad" : "plain"}` }, text);
 }
 

@@ -100,9 +100,13 @@ function choices(/** @type {Api.Host[]} */ hosts, first, /** @type {ManyParamete
   };
   /** Ticks the box that the plan asks for. Gives whether that is a change. */
   const goBack = (/** @type {Api.PlannedRestore[]} */ rows) => {
-    const isAsked = ({ box }) => rows.some((row) => row.risk_options.includes(box.name));
     if (lastClean.box.checked) return false;
-    return [lastClean, beforeChange].some((choice) => isAsked(choice) && choice.propose());
+
+    const asking = (name) => rows.filter((row) => row.risk_options.includes(name)).length;
+    // VMs that were never scanned have no last clean point. A replacement leaves them alone, but they would get no copy.
+    const suitsAll = place() === "replace" || asking("last_clean") === rows.length;
+    if (asking("last_clean") > 0 && suitsAll && lastClean.propose()) return true;
+    return asking("before_change") > 0 && beforeChange.propose();
   };
 
   const hostList = h("div", { class: "chips" }, hostBoxes.map((box) => h("label", null, box, box.value)));
