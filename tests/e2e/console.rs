@@ -35,6 +35,8 @@ mod remedies;
 mod risks;
 #[cfg(target_os = "linux")]
 mod rollback;
+#[cfg(target_os = "linux")]
+mod scans;
 pub(crate) mod scoped_users;
 #[cfg(target_os = "linux")]
 mod screenshots;
@@ -43,4 +45,6 @@ mod selections;
 #[cfg(target_os = "linux")]
 mod standbys;
 mod targets;
+#[cfg(target_os = "linux")]
+mod timeline;
 mod withdrawals;

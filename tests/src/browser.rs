@@ -327,23 +327,30 @@ impl Browser {
     /// Presses the link or button with this text by keyboard alone: Tab until it has the focus, then
     /// Enter.
     pub async fn reach(&self, text: &str) {
-        const TAB: &str = "\u{e004}";
-        const ENTER: &str = "\u{e007}";
-        let press = |key: &str| {
-            let active = self.command("GET", "/element/active", &Value::Null)?;
-            let element = active[ELEMENT].as_str().ok_or("nothing has the focus")?.to_owned();
-            let value = json!({ "text": key });
-            self.command("POST", &format!("/element/{element}/value"), &value).map(drop)
-        };
+        const TAB: char = '\u{e004}';
+        const ENTER: char = '\u{e007}';
         eventually(&format!("the keyboard reaches {text:?}"), async || {
             let focus = self.script("return document.activeElement.innerText")?;
             if focus == text {
-                return press(ENTER);
+                return self.strike(ENTER);
             }
-            press(TAB)?;
+            self.strike(TAB)?;
             Err(format!("{focus}"))
         })
         .await;
+    }
+
+    /// Sends a key to the element that has the focus. Keys such as Tab have the driver's codes.
+    ///
+    /// # Errors
+    ///
+    /// Nothing has the focus.
+    pub fn strike(&self, key: char) -> Result<(), String> {
+        let active = self.command("GET", "/element/active", &Value::Null)?;
+        let element = active[ELEMENT].as_str().ok_or("nothing has the focus")?;
+
+        self.command("POST", &format!("/element/{element}/value"), &json!({ "text": key }))
+            .map(drop)
     }
 
     /// What hinders people with disabilities on the page, as axe-core finds it: serious faults only.

@@ -15,16 +15,19 @@ use serde_json::{Value, json};
 use super::browser::picture;
 use super::daily_work::daily;
 use super::http::{console, user};
+use super::scans::{back_up_days, find_tool};
+use crate::backup::page_files::have_tools;
 
 const PROBE: &str = include_str!("every_page/probe.js");
 const VM: &str = "warenwirtschaft-datenbank-01";
+const INFECTED_VM: &str = "dateiserver";
 const GROUP: &str = "Produktionssysteme Hamburg";
 
 /// A fabric with something on each page.
 struct Site {
     fabric: Fabric,
     console: SocketAddr,
-    /// For the parameters in the paths of pages.
+    /// For the parameters in the paths of pages, and the addresses of `further_pages`.
     objects: Value,
 }
 
@@ -42,9 +45,21 @@ impl Site {
         let restore = done(&fabric, &["restore", "--vm", VM, "--name", "copy", "--wait"]);
         done(&fabric, &["user", "token", "create", "monitoring", "--group", GROUP]);
 
+        let mut further_pages = Vec::new();
+        if have_tools() {
+            back_up_days(&fabric, INFECTED_VM, &[false, true]).await;
+            done(&fabric, &["group", "edit", GROUP, "--vm", INFECTED_VM]);
+            let scan = find_tool(&fabric, INFECTED_VM).await;
+            further_pages.push(format!("#/jobs/{scan}"));
+            further_pages.extend(["vms", "changes"].map(|page| format!("#/{page}/{INFECTED_VM}")));
+        }
+        let names = fabric.dir().join("names.txt");
+        std::fs::write(&names, "update.bin").expect("a file");
+        done(&fabric, &["scan", "rules", "add", "werkzeuge", text(&names)]);
+
         let objects = json!({
             "vm": VM, "group": GROUP, "host": "alpha", "node": "s1", "target": "nas",
-            "mode": "disk", "job": restore["jobs"][0]["job_id"],
+            "mode": "disk", "job": restore["jobs"][0]["job_id"], "further_pages": further_pages,
         });
         Self { console: console(&mut fabric, 0).await, fabric, objects }
     }

@@ -1,5 +1,6 @@
 //! What runs is what was shown: each preview is confirmed after the world has changed, and twice.
 
+mod findings;
 mod groups;
 mod jobs;
 mod points;

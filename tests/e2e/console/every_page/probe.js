@@ -77,7 +77,8 @@ window.probe = {
   pages(objects) {
     const routes = ROUTES.filter((route) => mayOpen(route) && !route.anonymous);
     const object = (_, name) => encodeURIComponent(objects[name]);
-    return routes.map(({ path }) => `#/${path.replaceAll(/:(\w+)/g, object)}`);
+    const further = (objects.further_pages ?? []).filter((page) => mayOpen(currentRoute(page).route));
+    return [...routes.map(({ path }) => `#/${path.replaceAll(/:(\w+)/g, object)}`), ...further];
   },
 
   /** What the page offers in vain, and the pages that it links to. */

@@ -24,7 +24,7 @@ async fn open_dialog(browser: &Browser, point_id: &str, action: &str) {
     browser.click(&format!("//dialog//li[contains(., '{point_id:.8}')]")).await;
 }
 
-fn audited(fabric: &Fabric, action: &str) -> usize {
+pub(super) fn audited(fabric: &Fabric, action: &str) -> usize {
     let audit = done(fabric, &["audit", "--limit", "1000"]);
     let entries = audit["entries"].as_array().expect("entries").iter();
 
