@@ -93,7 +93,8 @@ impl Volumes {
     }
 
     /// The slot of its disk, and its name there.
-    pub(crate) fn place_of(&self, volume: &Volume) -> String {
+    #[must_use]
+    pub fn place_of(&self, volume: &Volume) -> String {
         let slot = self.slots.get(volume.disk - 1).map_or("", String::as_str);
         format!("{slot}/{}", volume.name)
     }

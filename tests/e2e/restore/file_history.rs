@@ -268,18 +268,18 @@ async fn ntfs_differs_as_its_mounted_trees_do_also_without_coordinators() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ext4_differs_as_its_mounted_trees_do_also_after_a_rollback() {
+async fn ext4_differs_as_its_mounted_trees_do_also_after_a_restore() {
     let Some(mut history) = History::of(false).await else { return };
     history.check_command();
     history.check_versions_and_search();
     history.check_api().await;
 
     let History { fabric, points, .. } = &history;
-    done(fabric, &["rollback", "--point", &points[1], "--wait"]);
+    done(fabric, &["restore", "--point", &points[1], "--overwrite", "--keep-guid", "--wait"]);
     fabric.operator.backed_up("web", BackupKind::Full).await;
-    let after_rollback = history.diff(&["--vm", "web"]);
-    assert_eq!(after_rollback["earlier_point_id"], points[1]);
-    assert_eq!(after_rollback["changes"], json!([]));
+    let after_restore = history.diff(&["--vm", "web"]);
+    assert_eq!(after_restore["earlier_point_id"], points[1]);
+    assert_eq!(after_restore["changes"], json!([]));
 
     done(fabric, &["point", "delete", &points[1]]);
     assert_eq!(history.diff(&["--vm", "web"])["earlier_point_id"], points[0]);

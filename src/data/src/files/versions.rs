@@ -95,6 +95,8 @@ fn next_step(args: &Args, points: &[FileInPoint]) -> String {
 
     if points.iter().any(|point| point.file.is_some()) {
         format!("restore a version with `outrider files get --point POINT {arguments}`")
+    } else if points.iter().any(|point| !point.unread.is_empty()) {
+        "no version was found in what could be read; restore the VM, and look in the guest".into()
     } else {
         format!(
             "no version could be read. If the path is a folder, look into it with `outrider files \

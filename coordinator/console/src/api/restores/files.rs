@@ -46,7 +46,7 @@ async fn search(call: Call, query: FileQuery) -> ApiResult<PointFiles> {
         return Err(ApiError::bad_request("send a part of the `name` to search for"));
     }
 
-    let purpose = ReadPurpose::new(ReadAction::SearchFiles, &name);
+    let purpose = search_purpose(&call, &query, &name)?;
     let began = Instant::now();
     if let Some(found) = search_except(&call, &query, &name, &purpose).await? {
         return Ok(found);
@@ -56,6 +56,18 @@ async fn search(call: Call, query: FileQuery) -> ApiResult<PointFiles> {
     let after = query.after.clone();
     let selection = FileSelection::Search { name, limit: MAX_ENTRIES, timeout, after };
     select(&call, query, selection, &purpose).await
+}
+
+/// A search that goes on from point to point has one audit entry.
+fn search_purpose(call: &Call, query: &FileQuery, name: &str) -> ApiResult<ReadPurpose> {
+    if query.except.is_empty() {
+        return Ok(ReadPurpose::new(ReadAction::SearchFiles, name));
+    }
+
+    let visible = call.visible();
+    let vm = &visible.point(&query.except, "")?.vm;
+    let purpose = ReadPurpose::new(ReadAction::SearchFiles, &format!("{name}, point by point"));
+    Ok(purpose.with_point_count(visible.state.points.of(vm).count()))
 }
 
 async fn download(call: Call, query: FileQuery) -> ApiResult<FileDownload> {

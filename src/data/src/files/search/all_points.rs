@@ -35,6 +35,30 @@ struct PointResult {
     matches: Vec<Match>,
     unread: Vec<UnreadPlace>,
     notes: Vec<String>,
+    /// The slot of each volume, by its key.
+    places: BTreeMap<String, String>,
+}
+
+/// The paths that newer points have shown.
+#[derive(Default)]
+struct SeenFiles {
+    volume_keys: BTreeSet<String>,
+    by_key: BTreeSet<(String, String)>,
+    by_place: BTreeSet<(String, String)>,
+}
+
+impl SeenFiles {
+    /// A volume that no newer point has is taken for the one in its place, as after a formatting.
+    fn keep_new(&mut self, matches: &mut Vec<Match>, places: &BTreeMap<String, String>) {
+        matches.retain(|Match { details: SearchMatch { volume_key, path, .. }, .. }| {
+            let place = places.get(volume_key).cloned().unwrap_or_default();
+            let is_new_on_volume = self.by_key.insert((volume_key.clone(), path.clone()));
+            let is_new_in_place = self.by_place.insert((place, path.clone()));
+
+            is_new_on_volume && (is_new_in_place || self.volume_keys.contains(volume_key))
+        });
+        self.volume_keys.extend(places.keys().cloned());
+    }
 }
 
 pub(super) async fn run(source: &Source, query: &NameSearch, json: bool) -> CommandResult {
@@ -48,7 +72,7 @@ pub(super) async fn run(source: &Source, query: &NameSearch, json: bool) -> Comm
     history.expect_point_count(points.len());
 
     let mut sequence = PointSequence::new(MEMORY);
-    let mut seen_files = BTreeSet::new();
+    let mut seen_files = SeenFiles::default();
     let mut seen_notes = BTreeSet::new();
     let mut found = Vec::new();
     let mut unread = BTreeMap::<UnreadPlace, Vec<String>>::new();
@@ -68,9 +92,7 @@ pub(super) async fn run(source: &Source, query: &NameSearch, json: bool) -> Comm
             point_ids.push(id.clone());
         }
 
-        result.matches.retain(|Match { details, .. }| {
-            seen_files.insert((details.volume_key.clone(), details.path.clone()))
-        });
+        seen_files.keep_new(&mut result.matches, &result.places);
         if json {
             found.extend(result.matches.into_iter().map(|Match { details, .. }| LastMatch {
                 point_id: id.clone(),
@@ -95,7 +117,7 @@ pub(super) async fn run(source: &Source, query: &NameSearch, json: bool) -> Comm
             unread.into_iter().map(|(place, point_ids)| UnreadInPoints { place, point_ids });
         let whole = troubles == 0;
         output::result(whole, &SearchOutput { found, whole, troubles, unread: unread.collect() });
-    } else if seen_files.is_empty() {
+    } else if seen_files.by_key.is_empty() {
         report_no_match(troubles, "All recovery points were searched; try a shorter name or path.");
     }
     Ok(exit_code(troubles))
@@ -120,11 +142,14 @@ fn search(
     newer: Option<&ChosenPoint>,
     point: &ChosenPoint,
 ) -> Result<PointResult, PointFilesError> {
-    let mut result = PointResult::default();
+    let volumes = &point.files.volumes;
+    let places = volumes.volumes.iter().map(|one| (volumes.key_of(one), volumes.place_of(one)));
+
+    let mut result = PointResult { places: places.collect(), ..PointResult::default() };
     query.run(newer, point, |event| match event {
         SearchEvent::Match(details, file) => {
             let names = file.names();
-            let letter = point.files.volumes.drive_letter(file.volume);
+            let letter = volumes.drive_letter(file.volume);
             let on_drive = letter.map(|letter| windows_path(letter, &names));
             let shown_path = on_drive.or_else(|| details.full_path.clone());
 
