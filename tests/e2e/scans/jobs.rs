@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use outrider_api as api;
 use outrider_proto::role::Role;
 use outrider_tests::command::{cli, done, refused};
-use outrider_tests::corruption::corrupt_disk_chunks;
+use outrider_tests::corruption::corrupt_data;
 use outrider_tests::fabric::MIB;
 use outrider_tests::http::{get, metric};
 use outrider_tests::https::Client;
@@ -133,7 +133,7 @@ async fn an_unknown_volume_and_a_damaged_point_are_unread_and_never_clean() {
     assert_eq!(report.vms[0].last_clean, None);
 
     let points = back_up_days(&fabric, "web", &[true]).await;
-    assert!(corrupt_disk_chunks(&fabric.storage_dir(0)) > 0);
+    assert!(corrupt_data(&fabric.storage_dir(0)) > 0);
     let report = scan(&fabric, &["--vm", "web", "--rules", &rules]);
     assert_eq!((&*report.job.state, &*report.job.error_code), ("failed", "OUT-C-0263"));
     assert!(report.unread[0].is_whole_point && report.unread[0].point_id == points[0]);
@@ -156,8 +156,7 @@ async fn a_scoped_user_scans_and_sees_only_their_vms_and_a_viewer_sees_no_path()
         Client::new(console(&mut fabric, 0).await, &fabric.identity(Role::Operator, "op"));
     let [operator, viewer] = ["restore-operator", "viewer"].map(|role| {
         let create = ["user", "token", "create", role, "--role", role, "--group", "mine"];
-        let token = done(&fabric, &create)["token"].take();
-        let bearer = format!("authorization: Bearer {}", token.as_str().expect("a token"));
+        let bearer = format!("authorization: Bearer {}", cli(&fabric, &create).stdout.trim());
         stranger.with(bearer).with("content-type: application/json")
     });
     let files = json!([{ "name": "pasted", "text": yara_rule("stand_in", STAND_IN) }]);

@@ -146,3 +146,23 @@ async fn the_guide_backs_up_a_dump_and_reads_it_back() {
     assert_eq!(site.sh("cmp erp erp.sql; cat erp"), "-u postgres pg_dump erp");
     assert!(site.sh("outrider audit --csv | grep 'read recovery point'").contains(GUEST));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scan_says_that_streams_and_databases_have_no_files() {
+    let site = mixed_site().await;
+    let names = site.fabric.dir().join("names.txt");
+    std::fs::write(&names, "tool.exe").expect("a file");
+    let scan = |option: &str, name: &str| {
+        let names = names.to_str().expect("Unicode");
+        site.fabric.operator.cli(&["scan", "run", option, name, "--names", names, "--wait"])
+    };
+
+    let of_stream = scan("--vm", "dump");
+    assert!(of_stream.code == Some(3) && of_stream.stderr.contains("no files"), "{of_stream:?}");
+
+    let of_group = scan("--group", "all");
+    assert_eq!(of_group.code, Some(1), "{of_group:?}");
+    for line in ["dump is not scanned: a stream has", "main is not scanned: a database has"] {
+        assert!(of_group.stdout.contains(line), "{of_group:?}");
+    }
+}

@@ -57,7 +57,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         }
         Command::Show { name, connection } => {
             let list = connection.open()?.call(api::scan_calls::list_rules(), &()).await?;
-            print_one(&show::named("set of rules", &name, list.rules, |rules| &rules.name)?, json);
+            print_one(&show::named("scan rules", &name, list.rules, |rules| &rules.name)?, json);
         }
         Command::Remove { name, connection } => {
             let remove = api::scan_calls::remove_rules().of(&name);
