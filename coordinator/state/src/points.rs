@@ -10,6 +10,7 @@ pub mod imports;
 pub mod last_clean;
 pub mod order;
 pub mod sequence;
+pub mod proofs;
 pub mod test_restores;
 pub mod totals;
 pub mod unusual_change;
@@ -291,6 +292,7 @@ impl State {
         now: u64,
     ) {
         self.record_ancestry(&mut point);
+        let is_unusual = change.as_ref().is_some_and(|change| change.passed_limit_bytes.is_some());
         if let Some(assessment) = change {
             self.note_change(&point, assessment, now);
         }
@@ -309,6 +311,9 @@ impl State {
         self.queue_copies(id, now);
         self.regroup_covered_points(&vm);
         self.hold_missing_disks(&vm, id, now);
+        if is_unusual {
+            self.record_threats(now);
+        }
     }
 
     /// Whether the layout and the nodes that receipts were checked against are still current.

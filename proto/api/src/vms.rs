@@ -149,7 +149,7 @@ impl Vm {
     }
 }
 
-/// A VM has written far more incompressible data than its history explains.
+/// A VM has written far more incompressible data than its history explains, or has lost many files.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct UnusualChange {
     /// The last recovery point before the change.
@@ -161,6 +161,17 @@ pub struct UnusualChange {
     pub excess_bytes: u64,
     /// What raises the alarm for this VM.
     pub limit_bytes: u64,
+    /// Present if files were deleted rather than encrypted. Excess and limit are 0 then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deletion: Option<MassDeletion>,
+}
+
+/// A folder of a guest has lost most of its files.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MassDeletion {
+    pub deleted_files: u64,
+    /// How many files it had in the held point.
+    pub folder_files: u64,
 }
 
 view! {

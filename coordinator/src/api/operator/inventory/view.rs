@@ -150,7 +150,7 @@ pub(crate) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>
                 condition_failure: protection.map(|it| it.failure.clone()).unwrap_or_default(),
                 condition_next: protection.map(|it| it.next.text.clone()).unwrap_or_default(),
                 remedies: protection.map(|it| it.next.remedies.clone()).unwrap_or_default(),
-                proof: state.test_restores.get(&key).map(|test| (&proof(test)).into()),
+                proof: state.test_restores.get(&key).map(|test| (&proof(state, &key, test)).into()),
                 notes: vm.traits.notes.clone(),
                 folders: vm.traits.folders.clone(),
                 disk_names: vm.traits.disk_names.clone(),
@@ -173,6 +173,10 @@ pub(crate) fn vms(state: &State, overview: &ProtectionOverview, keys: Vec<VmKey>
                         noticed_unix_ms: change.noticed_ms,
                         excess_bytes: change.excess_bytes,
                         limit_bytes: change.limit_bytes,
+                        deletion: change.deletion.map(|deletion| api::MassDeletion {
+                            deleted_files: deletion.deleted_files,
+                            folder_files: deletion.folder_files,
+                        }),
                     }
                 }),
                 compared_unix_ms: state.compared_in_full_ms(&key).unwrap_or_default(),

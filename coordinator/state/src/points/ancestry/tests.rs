@@ -330,7 +330,7 @@ fn a_name_means_no_point_after_an_unusual_change_until_that_is_undone_or_expecte
         }
 
         if is_false_alarm {
-            sites.world.state.clear_unusual_change(&sites.original, true);
+            sites.world.state.clear_unusual_change(&sites.original, true, 0);
         } else {
             sites.restore(clean);
         }
