@@ -8,6 +8,8 @@ import { planDialog } from "./plan-dialog.js";
 import { pointLabel } from "./point-parts.js";
 import { t, word } from "./texts.js";
 import "./texts/findings.js";
+import "./texts/point-actions.js";
+import "./texts/scan-parts.js";
 import { report } from "./vm-actions.js";
 
 const MAX_LISTED = 8;

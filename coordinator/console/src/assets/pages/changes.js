@@ -57,8 +57,9 @@ function pointChoices(/** @type {Parameters} */ parameters, /** @type {Api.Recov
 
   // An earlier point that a person has chosen stays, if it is still the earlier one.
   const takenAt = (id) => points.find((point) => point.point_id === id)?.taken_unix_ms;
-  const wasParent = points.find((point) => point.point_id === parameters.point)?.parent_point_id === parameters.against;
-  const earlierFor = (id) => (!wasParent && takenAt(parameters.against) < takenAt(id) ? parameters.against : "");
+  const previous = points[points.findIndex((point) => point.point_id === parameters.point) + 1];
+  const isOwnChoice = parameters.against !== previous?.point_id;
+  const earlierFor = (id) => (isOwnChoice && takenAt(parameters.against) < takenAt(id) ? parameters.against : "");
   const show = (pair) => (location.hash = addressWith(parameters, { ...pair, after: "" }));
 
   Object.assign(earlier, {

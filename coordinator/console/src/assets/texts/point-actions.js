@@ -4,7 +4,6 @@ import { addTexts } from "../texts.js";
 
 addTexts({
   "action.reason": ["Reason", "Grund", "原因"],
-  "action.hold": ["Hold", "Aufbewahren", "保留"],
   "action.holdPoints": [
     "Hold {n} {n|recovery point|recovery points}",
     "{n} {n|Wiederherstellungspunkt|Wiederherstellungspunkte} aufbewahren",
@@ -16,7 +15,6 @@ addTexts({
     "保留期间，恢复点不会过期，也无法删除，直到解除保留。",
   ],
   "action.held": ["The hold is set.", "Die Aufbewahrungssperre ist gesetzt.", "已设置保留。"],
-  "action.lock": ["Lock", "Sperren", "锁定"],
   "action.lockPoints": [
     "Make {n} {n|recovery point|recovery points} immutable?",
     "{n} {n|Wiederherstellungspunkt|Wiederherstellungspunkte} unveränderlich machen?",
@@ -49,7 +47,6 @@ addTexts({
     "虚拟机将无法恢复到这些时间点。在删除延迟期结束前可以撤销删除。",
   ],
   "action.deleted": ["Deleted.", "Gelöscht.", "已删除。"],
-  "action.undelete": ["Undelete", "Zurückholen", "撤销删除"],
   "action.undeleted": ["Undeleted, and on hold.", "Zurückgeholt und aufbewahrt.", "已撤销删除并设为保留。"],
   "action.deleteLast": [
     "Delete although {vm} then has no good recovery point left",

@@ -3,6 +3,9 @@
 import { addTexts } from "../texts.js";
 
 addTexts({
+  "action.hold": ["Hold", "Aufbewahren", "保留"],
+  "action.lock": ["Lock", "Sperren", "锁定"],
+  "action.undelete": ["Undelete", "Zurückholen", "撤销删除"],
   "action.paused": ["Scheduled backups of {n} {n|VM|VMs} are paused.", "Geplante Sicherungen von {n} {n|VM|VMs} sind angehalten.", "已暂停 {n} 台虚拟机的计划备份。"],
   "action.resumed": ["Scheduled backups of {n} {n|VM|VMs} continue.", "Geplante Sicherungen von {n} {n|VM|VMs} laufen weiter.", "已恢复 {n} 台虚拟机的计划备份。"],
   "action.groupPaused": ["{n} {n|VM is|VMs are} resumed, but {n|has|have} no scheduled backups while the group {group} is paused.", "{n} {n|VM ist|VMs sind} fortgesetzt, {n|wird|werden} aber nicht nach Plan gesichert, solange die Gruppe {group} angehalten ist.", "已恢复 {n} 台虚拟机，但保护组 {group} 暂停期间不会进行计划备份。"],
