@@ -7,7 +7,7 @@ import { failure, field, option } from "./parts.js";
 import { diskName } from "./point-parts.js";
 import { TYPING_PAUSE_MS, hasFeature, hostSelect, input, planCard, starter, usualHost } from "./restore-form.js";
 /** @import { RestoreParameters, RestoreSubject } from "./restore-form.js" */
-import { pointLine } from "./restore-plan.js";
+import { missingPoint, pointLine } from "./restore-plan.js";
 import { infectedChoice } from "./restore-risks.js";
 import { remember } from "./routes.js";
 import { t } from "./texts.js";
@@ -45,7 +45,7 @@ export function diskForm(/** @type {RestoreSubject} */ subject, /** @type {Resto
   const live = livePlan({
     read,
     async preview(request) {
-      if (!request.point) throw new Error(t("restore.choosePoint"));
+      if (!request.point) throw missingPoint(point);
       if (!request.disk) throw new Error(t("restore.chooseDisk"));
       if (attach.checked ? !target.value : !request.folder) return null;
       return ask("POST", "/restores/disk/plan", request);

@@ -11,6 +11,12 @@ import "./texts/restore.js";
 const MAX_LISTED = 100;
 const LEVELS = { restore: "busy", blocked: "bad" };
 
+/** Why a list of points without a value has no plan. */
+export function missingPoint(/** @type {HTMLSelectElement} */ point) {
+  const isGone = point.selectedOptions[0]?.dataset.key === "missing";
+  return new Error(isGone ? t("restore.choosePoint") : t("noCleanPoint"));
+}
+
 /** Names the point of a plan. */
 export function pointLine(/** @type {Api.RecoveryPoint} */ point) {
   return t("restore.fromPoint", { point: pointLabel(point) });

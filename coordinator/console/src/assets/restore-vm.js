@@ -16,7 +16,7 @@ import {
   usualHost,
 } from "./restore-form.js";
 /** @import { RestoreParameters, RestoreSubject } from "./restore-form.js" */
-import { planOfOne } from "./restore-plan.js";
+import { missingPoint, planOfOne } from "./restore-plan.js";
 import { discardChoice, riskChoices } from "./restore-risks.js";
 import { remember } from "./routes.js";
 import { t } from "./texts.js";
@@ -96,7 +96,7 @@ export function vmForm(/** @type {RestoreSubject} */ subject, /** @type {Restore
   const live = livePlan({
     read,
     async preview(request) {
-      if (!request.point_id) throw new Error(t("restore.choosePoint"));
+      if (!request.point_id) throw missingPoint(point);
       if (!place()) throw new Error(t("restore.choosePlace"));
       return ask("POST", "/restores/plan", request);
     },

@@ -7,7 +7,7 @@ import { jobPage } from "./job-parts.js";
 import { livePlan } from "./live-plan.js";
 import { failure, field, folded, option } from "./parts.js";
 import { defaultPoint, loadPoints, pointSelect } from "./point-choice.js";
-import { planOfOne } from "./restore-plan.js";
+import { missingPoint, planOfOne } from "./restore-plan.js";
 import { discardChoice, pointDoubt, riskChoices } from "./restore-risks.js";
 import { address } from "./routes.js";
 import { t } from "./texts.js";
@@ -46,7 +46,7 @@ export async function rollBack(wanted, pointId = null) {
   const live = livePlan({
     read,
     async preview(request) {
-      if (!request.point_id) throw new Error(t("restore.choosePoint"));
+      if (!request.point_id) throw missingPoint(point);
       return ask("POST", "/rollbacks/plan", request);
     },
     show({ answer, error }) {

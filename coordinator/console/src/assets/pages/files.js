@@ -47,7 +47,7 @@ export const files = definePage("files", {
     const { vm } = parameters;
     const choose = ({ target }) => (location.hash = addressWith(parameters, { point: target.value, after: "" }));
     const select = Object.assign(pointSelect(points, parameters.point || null, lastClean), { onchange: choose });
-    const missing = h("p", { class: "notice warn" }, parameters.point ? t("files.pointMissing", { id: shortId(parameters.point) }) : t("files.choosePoint"));
+    const missing = h("p", { class: "notice warn" }, parameters.point ? t("files.pointMissing", { id: shortId(parameters.point) }) : t("noCleanPoint"));
 
     return [
       pageTitle(heading, point && changesLink(vm, point), answer.entries && downloadLink(placeOn(parameters.point, answer, answer.path))),

@@ -45,7 +45,6 @@ addTexts({
   "files.notHashed": ["compared by its blocks", "anhand der Blöcke verglichen", "按数据块比较"],
   "files.noneRead": ["No name matches in what could be read.", "Im lesbaren Teil passt kein Name.", "在可读取的部分中没有匹配的名称。"],
   "files.partlySearched": ["{n} {n|point|points} could not be searched completely.", "{n} {n|Punkt ließ|Punkte ließen} sich nicht vollständig durchsuchen.", "{n} 个恢复点无法完整搜索。"],
-  "files.choosePoint": ["No recovery point is known to be clean. Choose one yourself.", "Kein Wiederherstellungspunkt ist als sauber bekannt. Wählen Sie selbst einen.", "没有已知干净的恢复点，请自行选择。"],
   "unread.title": ["Not read", "Nicht gelesen", "未读取"],
   "unread.count": ["{n} {n|volume, folder or file|volumes, folders or files} could not be read", "Nicht lesbare Volumes, Ordner oder Dateien: {n}", "{n} 个卷、文件夹或文件无法读取"],
 });
