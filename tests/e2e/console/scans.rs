@@ -292,6 +292,7 @@ async fn stored_rules_scan_the_new_points_of_a_group_and_what_is_unread_is_not_g
     await_value(&browser, "document.querySelectorAll('.timeline .good').length", json!(0)).await;
 
     browser.press("Scan").await;
+    browser.click(SUBMIT).await;
     browser.shows("What was not read is not known to be clean").await;
     picture(&browser, "scan-unread");
 
@@ -343,17 +344,21 @@ async fn rollbacks_failovers_and_restores_of_many_begin_with_the_last_clean_poin
     browser.press("Actions").await;
     browser.choose("Unplanned failover").await;
     browser.press("Continue").await;
+    browser.click("//dialog//input[@name='force']").await;
     choose_point(&browser, &suspect.point_id).await;
-    browser.shows(ACCEPT_INFECTED).await;
+    browser.choose(ACCEPT_INFECTED).await;
     choose_point(&browser, &clean).await;
     browser.click(&format!("//dialog//li[contains(., '{clean:.8}')]")).await;
+    await_value(&browser, "document.querySelector('[name=accept_infected]').checked", json!(false))
+        .await;
     picture(&browser, "failover-clean");
 
     // Without a clean point, the page chooses none.
     done(&fabric, &["point", "mark", &clean, "--suspect", "--reason", "x"]);
-    for page in ["restore/web", "files/web"] {
+    for (page, heading) in [("restore/web", "Restore web"), ("files/web", "Files of web")] {
         browser.visit(page);
-        browser.shows("The last clean point is unknown").await;
+        browser.shows(heading).await;
+        assert!(browser.shows("Choose one yourself").await.contains("clean point is unknown"));
         await_point(&browser, "").await;
     }
 }
