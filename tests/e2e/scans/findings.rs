@@ -7,7 +7,7 @@ use outrider_tests::fabric::MIB;
 use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::{Value, json};
 
-use super::scene::{STAND_IN, TOOL, back_up_days, one_host, scan, tool_rules};
+use super::scene::{self, STAND_IN, TOOL, one_host, scan, tool_rules};
 use crate::backup::page_files::have_tools;
 use crate::standby::{holds, reaches};
 
@@ -21,6 +21,14 @@ fn run(fabric: &Fabric, command: &str) -> Value {
 
 fn refuses(fabric: &Fabric, command: &str, message: &str) {
     refused(fabric, &words(command), message);
+}
+
+/// Each day has a new disk, for which the point before it would be held.
+async fn back_up_days(fabric: &Fabric, vm: &str, days: &[bool]) -> Vec<String> {
+    let points = scene::back_up_days(fabric, vm, days).await;
+
+    run(fabric, &format!("point release {}", points.join(" ")));
+    points
 }
 
 /// The text of the file that tells the days apart.
@@ -100,8 +108,8 @@ async fn each_command_takes_the_last_clean_point_and_none_an_infected_one_unaske
     run(&fabric, &format!("restore --point {infected} --test disks --wait"));
     run(&fabric, &format!("restore --point {infected} --name evidence --accept-infected --wait"));
 
-    let rolled_back = run(&fabric, "rollback --group all --last-clean --power-on --wait");
-    let jobs = rolled_back["jobs"].as_array().expect("jobs");
+    let restored = run(&fabric, "restore --group all --last-clean --overwrite --power-on --wait");
+    let jobs = restored["jobs"].as_array().expect("jobs");
     assert_eq!(Vec::from_iter(jobs.iter().map(|job| &job["point_id"])), [&json!(clean)]);
     let next = fabric.operator.backed_up("web", BackupKind::Incremental).await;
     assert_eq!((next.doubts.len(), day(&fabric, "--vm web").as_str()), (0, "day 2"));
@@ -231,4 +239,28 @@ async fn a_standby_gets_no_point_after_a_suspect_one_and_fails_over_to_the_last_
 
     let switched = run(&fabric, &format!("{failover} --last-clean"));
     assert_eq!(switched["standbys"][0]["point_id"], clean.point_id);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_rolls_back_only_the_vm_with_a_suspect_point_and_only_once() {
+    let fabric = Fabric::start(one_host()).await;
+    let mut clean_points = Vec::new();
+    for vm in ["db", "web"] {
+        fabric.vm(vm, "alpha", 4 * MIB).await;
+        clean_points.push(fabric.operator.backed_up(vm, BackupKind::Full).await);
+        fabric.write(vm, MIB, 7).await;
+    }
+    run(&fabric, "group create all --every 0s --vm web --vm db");
+    let suspect = fabric.operator.backed_up("web", BackupKind::Incremental).await;
+    run(&fabric, &format!("point mark {} --suspect --reason logon", suspect.point_id));
+    run(&fabric, &format!("point mark {} --clean --reason checked", clean_points[0].point_id));
+
+    let rollback = "rollback --group all --last-clean --power-on --wait";
+    let rows = run(&fabric, rollback)["plan"]["restores"].take();
+    let row_of_db = rows.as_array().expect("rows").iter().find(|row| row["vm_name"] == "db");
+    assert_eq!(row_of_db.expect("listed")["state"], "left out");
+    fabric.assert_disks_are(&fabric.seen("web").await, &clean_points[1]).await;
+
+    let repetition = cli(&fabric, &words(rollback));
+    assert!(repetition.code == Some(1) && repetition.stdout.contains("--again"), "{repetition:?}");
 }

@@ -27,7 +27,7 @@ fn alarm(state: &State, vm: &VmKey, findings: &[&Finding]) -> Option<Alarm> {
     let name = name.unwrap_or_else(|| vm.to_string());
 
     let count = match findings.len() {
-        1 => "an open finding:".to_owned(),
+        1 => "the open".to_owned(),
         count => format!("{count} open findings. The earliest is"),
     };
     let what = format!(

@@ -27,6 +27,7 @@ type Harm = fn(&mut Scene);
 /// Failures after which the VM must not count as protected.
 #[rustfmt::skip]
 const OF_PROTECTION: &[(&str, AlarmCode, Harm)] = &[
+    ("a scan finds a tool", ScanFinding, |s| s.w.scan_finding(s.point, &["/tool"])),
     ("no checkpoint can be made", BackupFailing, |s| s.fail(&error::CHECKPOINT_FAILED)),
     ("the VM's volume is full", BackupFailing, |s| s.fail(&error::LOW_SPACE)),
     ("a disk cannot be captured", BackupFailing, |s| s.fail(&error::DISK_UNSUPPORTED)),
@@ -165,7 +166,6 @@ const OF_THE_FABRIC: &[(&str, AlarmCode, Harm)] = &[
         let change = unusual_change::UnusualChange { noticed_ms: 1, excess_bytes: 2, limit_bytes: 1, ..Default::default() };
         s.w.state.changes.unusual.insert(s.point, change);
     }),
-    ("a scan finds a tool", ScanFinding, |s| s.w.scan_finding(s.point, &["/tool"])),
     ("the files of a backup cannot be compared", ChangeUnchecked, |s| {
         let open = unusual_change::ChangeAssessment {
             history: Default::default(),

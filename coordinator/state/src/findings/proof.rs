@@ -75,12 +75,8 @@ impl State {
     ) -> Result<CleanPoint<'s>, UnknownCleanPoint> {
         let exposure = self.exposure(vm);
         let disks = self.place_of_disks(vm);
-        let newest = line.last().map(|point| PointPlace::of(point));
 
-        let onset = [Some(&disks), newest.as_ref()]
-            .into_iter()
-            .flatten()
-            .find_map(|place| exposure.onsets_of(place).next());
+        let onset = exposure.onsets_of(&disks).next();
         let found = match onset {
             Some(onset) => exposure.last_clean_before(onset, line),
             None => exposure.last_found_clean(vm, line),

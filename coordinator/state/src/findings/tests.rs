@@ -260,7 +260,7 @@ fn a_rule_that_matches_every_file_fills_no_state_and_hides_no_other_rule() {
         }
         scene.world.record_scan("tools", scan);
     }
-    assert_eq!(scene.open_count(), 2002);
+    assert_eq!(scene.open_count(), 2001);
     assert!(serde_json::to_vec(&scene.state().findings).expect("JSON").len() < 2 << 20);
 
     scene.dismiss_rule("any");

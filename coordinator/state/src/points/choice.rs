@@ -108,9 +108,14 @@ impl State {
         vm: &VmKey,
         before_ms: u64,
     ) -> Result<CleanPoint<'_>, UnknownCleanPoint> {
-        let history = self.history_before(vm, before_ms);
+        let mut history = self.history_before(vm, before_ms);
 
-        self.last_clean_among(vm, &self.present_line(vm, &history, before_ms))
+        // Once the points after a restore are deleted, the newest one left is of another line.
+        match self.ancestry_of_disks(vm).filter(|_| before_ms == u64::MAX) {
+            Some(disks) => history.retain(|point| !disks.excludes(point)),
+            None => history = self.present_line(vm, &history, before_ms),
+        }
+        self.last_clean_among(vm, &history)
     }
 
     /// Whether a VM's present data is what `--last-clean` is to replace.
