@@ -13,6 +13,7 @@ const REGISTRIES: [(&str, &[&str]); 3] = [
             "coordinator/src/metrics/targets.rs",
             "coordinator/src/metrics/recovery.rs",
             "coordinator/src/metrics/standbys.rs",
+            "coordinator/src/metrics/scans.rs",
         ],
     ),
     ("outrider_storage_", &["storage/src/metrics.rs"]),
