@@ -2,7 +2,7 @@
 //!
 //! [`record`] plays each scenario on each guest, and writes the statistics of all backups to
 //! `evaluation/figures.txt`. The other test assesses these, and holds the manual to the result. The
-//! constants are tuned on [`TUNING_GUESTS`] only; the manual reports [`TEST_GUESTS`].
+//! constants are tuned on the guests 0 to 7 only; the manual reports [`TEST_GUESTS`].
 
 mod files;
 mod scenarios;
@@ -24,7 +24,6 @@ const FIGURES: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/src/unusual_change/evaluation/figures.txt");
 const MANUAL: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/internals/rules/unusual-change.md");
-const TUNING_GUESTS: Range<u64> = 0..8;
 const TEST_GUESTS: Range<u64> = 100..124;
 /// Ordinary days between the first backup and each scenario.
 const HISTORY_DAYS: usize = 21;
@@ -48,10 +47,7 @@ fn record() {
         let (start, end) = range.split_once("..").expect("a range");
         start.parse::<u64>().expect("a number")..end.parse().expect("a number")
     });
-    for seed in TUNING_GUESTS
-        .chain(TEST_GUESTS)
-        .filter(|seed| part.as_ref().is_none_or(|it| it.contains(seed)))
-    {
+    for seed in part.clone().unwrap_or(TEST_GUESTS) {
         let (mut workload, mut replay) = (Workload::install(seed), Replay::after(&[]));
         for day in 0..=HISTORY_DAYS {
             let figures = if day == 0 { workload.back_up() } else { workload.day(|_| {}) };
@@ -85,7 +81,7 @@ fn record() {
     // Timestamps and other versions of the tools change some bytes, and so perhaps a case at the limit.
     let recorded = std::fs::read_to_string(FIGURES).expect("the figures");
     for scenario in SCENARIOS {
-        let [new, old] = [&text, &recorded].map(|text| tally(text, scenario, TEST_GUESTS).alarms);
+        let [new, old] = [&text, &recorded].map(|text| tally(text, scenario).alarms);
         assert!(new.abs_diff(old) <= 2, "{}: {new} alarms, recorded: {old}", scenario.name);
     }
 }
@@ -93,12 +89,9 @@ fn record() {
 #[test]
 fn the_manual_states_the_error_rates_of_the_recorded_backups() {
     let figures = std::fs::read_to_string(FIGURES).expect("the figures");
-    let rows = |guests: Range<u64>| {
-        SCENARIOS.iter().map(|s| tally(&figures, s, guests.clone()).row(s)).collect::<Vec<_>>()
-    };
-    println!("guests for tuning:\n{}", rows(TUNING_GUESTS).join("\n"));
     let manual = std::fs::read_to_string(MANUAL).expect("the manual");
-    let mut missing = rows(TEST_GUESTS);
+    let mut missing =
+        Vec::from_iter(SCENARIOS.iter().map(|scenario| tally(&figures, scenario).row(scenario)));
     missing.retain(|row| !manual.contains(row));
     assert!(missing.is_empty(), "the manual lacks:\n{}", missing.join("\n"));
 }
@@ -125,10 +118,10 @@ impl Tally {
     }
 }
 
-fn tally(figures: &str, scenario: &Scenario, guests: Range<u64>) -> Tally {
+fn tally(figures: &str, scenario: &Scenario) -> Tally {
     let runs = parse(figures);
     let mut tally = Tally::default();
-    for seed in guests.filter(|seed| scenario.applies_to(*seed)) {
+    for seed in TEST_GUESTS.filter(|seed| scenario.applies_to(*seed)) {
         let (preparation, days) =
             runs[&(seed, scenario.name)].split_at(scenario.prepare.iter().len());
         let mut replay = Replay::after(&[&runs[&(seed, "history")], preparation].concat());

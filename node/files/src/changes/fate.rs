@@ -63,12 +63,17 @@ pub(super) fn fate(earlier: &DiffFile<'_>, later: &DiffFile<'_>, offset: u64) ->
         let blocks = old.chunks(BLOCK_BYTES).zip(new.chunks(BLOCK_BYTES));
         blocks.map(|(old, new)| fate_of_block(old, new)).max().unwrap_or(Fate::Replaced)
     };
-    match (fate_of_range(0, BLOCK_BYTES), fate_of_range(offset, WINDOW_BYTES)) {
-        (header @ (Fate::Replaced | Fate::Encrypted), body) => header.max(body),
+    let header = fate_of_range(0, BLOCK_BYTES);
+    if header == Fate::Encrypted {
+        return header;
+    }
+
+    match fate_of_range(offset, WINDOW_BYTES) {
+        body if header == Fate::Replaced => header.max(body),
         // The data of a new stub is counted where it has gone.
-        (_, Fate::Harmless) if later.unreadable.is_some() => Fate::Unchanged,
-        (_, Fate::Unchanged) if has_moved(earlier, later, offset) => Fate::Harmless,
-        (_, body) => body,
+        Fate::Harmless if later.unreadable.is_some() => Fate::Unchanged,
+        Fate::Unchanged if has_moved(earlier, later, offset) => Fate::Harmless,
+        body => body,
     }
 }
 

@@ -2,6 +2,9 @@
 
 use super::workload::{COMPRESSED, SHARES, Workload};
 
+/// Scenarios that rearrange a volume are played only on the guests below this one.
+const COSTLY_GUESTS_END: u64 = super::TEST_GUESTS.start + 12;
+
 #[derive(Clone, Copy)]
 pub(super) struct Scenario {
     pub(super) name: &'static str,
@@ -89,6 +92,7 @@ impl Scenario {
     }
 
     pub(super) fn applies_to(&self, seed: u64) -> bool {
-        !self.needs_ntfs || Workload::has_ntfs(seed)
+        let is_costly = self.needs_ntfs || self.prepare.is_some();
+        (!self.needs_ntfs || Workload::has_ntfs(seed)) && (!is_costly || seed < COSTLY_GUESTS_END)
     }
 }

@@ -6,9 +6,9 @@ mod folders;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use rand::rngs::StdRng;
+use chacha20::ChaCha12Rng;
 use rand::seq::SliceRandom;
-use rand::{Rng, RngExt, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 pub(super) use self::folders::SHARES;
 use super::volume::Volume;
@@ -41,7 +41,7 @@ struct GuestFile {
 /// A guest. Its seed decides its role, its file system and its habits.
 pub(super) struct Workload {
     pub(super) volume: Volume,
-    rng: StdRng,
+    rng: ChaCha12Rng,
     files: Vec<GuestFile>,
     /// The paths of further files, which nobody uses.
     leftovers: Vec<String>,
@@ -54,7 +54,7 @@ pub(super) struct Workload {
 
 impl Workload {
     pub(super) fn install(seed: u64) -> Self {
-        let mut rng = StdRng::seed_from_u64(seed);
+        let mut rng = ChaCha12Rng::seed_from_u64(seed);
         let daily_permille = rng.random_range(4..=25);
         let archive_permille = if rng.random_bool(0.4) { rng.random_range(10..=40) } else { 0 };
         let volume = Volume::format(Self::has_ntfs(seed));
@@ -81,7 +81,7 @@ impl Workload {
     }
 
     pub(super) fn fork(&mut self) -> Self {
-        let (volume, rng) = (self.volume.fork(), StdRng::from_rng(&mut self.rng));
+        let (volume, rng) = (self.volume.fork(), ChaCha12Rng::from_rng(&mut self.rng));
         Self { volume, rng, files: self.files.clone(), leftovers: self.leftovers.clone(), ..*self }
     }
 
@@ -166,7 +166,7 @@ impl Workload {
             self.overwrite(at, |guest| {
                 let mut content = guest.files[at].content.to_vec();
                 let blocks = content.chunks_mut(4096).enumerate().filter(|(n, _)| is_chosen(*n));
-                blocks.for_each(|(_, block)| guest.rng.fill_bytes(block));
+                blocks.for_each(|(_, block)| fill_with_noise(&mut guest.rng, block));
                 content
             });
         }
@@ -202,7 +202,7 @@ impl Workload {
 
     fn unmarked_content(&mut self, kind: usize, length: usize) -> Vec<u8> {
         let mut content = vec![0; length];
-        self.rng.fill_bytes(&mut content);
+        fill_with_noise(&mut self.rng, &mut content);
         for part in content.chunks_mut(256) {
             let start = kind.min(part.len());
             let regular = &mut part[start..];
@@ -210,4 +210,12 @@ impl Workload {
         }
         content
     }
+}
+
+/// The generator is slow in a debug build, so it skips as many bytes, and a hash of its state stands in.
+fn fill_with_noise(rng: &mut ChaCha12Rng, bytes: &mut [u8]) {
+    let position = rng.get_word_pos();
+    let mut hasher = blake3::Hasher::new_keyed(&rng.get_seed());
+    hasher.update(&position.to_le_bytes()).finalize_xof().fill(bytes);
+    rng.set_word_pos(position + bytes.len().div_ceil(4) as u128);
 }

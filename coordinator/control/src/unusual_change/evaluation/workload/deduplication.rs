@@ -1,8 +1,6 @@
 //! A guest with Data Deduplication. Its stubs are real ones, and its chunk store is noise.
 
-use rand::Rng;
-
-use super::{COMPRESSED, Workload};
+use super::{COMPRESSED, Workload, fill_with_noise};
 
 const CHUNK_STORE: &str = "System Volume Information";
 
@@ -53,7 +51,7 @@ impl Workload {
         self.remove_reparse_points();
         for file in &self.files {
             let mut noise = vec![0; file.content.len()];
-            self.rng.fill_bytes(&mut noise);
+            fill_with_noise(&mut self.rng, &mut noise);
             let blocks = noise.chunks(4096).enumerate().filter(|(number, _)| is_chosen(*number));
             self.volume.make_stub(&file.name, noise.len(), &Vec::from_iter(blocks));
         }
