@@ -57,6 +57,13 @@ pub fn scope() -> Scope {
     ACTOR.try_with(|actor| actor.scope.clone()).unwrap_or_default()
 }
 
+/// Whether the current task may see the names of guests' files.
+pub(crate) fn may_list_files() -> bool {
+    let role = ACTOR.try_with(|actor| actor.role).ok().flatten();
+
+    role.is_none_or(|role| role >= UserRole::RestoreOperator)
+}
+
 /// Whether the current task has an actor that comes from no directory or identity provider.
 pub(crate) fn is_local(state: &State) -> bool {
     ACTOR.try_with(|actor| state.access.is_local(&actor.name)).unwrap_or(false)

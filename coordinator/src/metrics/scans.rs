@@ -42,8 +42,7 @@ impl ScanMetrics {
 
     pub(crate) fn update(&self, state: &State) {
         self.open.set(gauge(state.scans.open().len()));
-        self.waiting_points
-            .set(gauge(state.scans.open().map(Scan::remaining_points).sum()));
+        self.waiting_points.set(gauge(state.scans.open().map(Scan::remaining_points).sum()));
     }
 
     /// Counts an attempt that has ended.

@@ -315,7 +315,9 @@ impl State {
             Change::AcceptUnassessed { vm, point, expected } => {
                 self.accept_unassessed(&vm, point, expected)
             }
-            Change::ClearUnusualChange { vm, expected } => self.clear_unusual_change(&vm, expected, now),
+            Change::ClearUnusualChange { vm, expected } => {
+                self.clear_unusual_change(&vm, expected, now)
+            }
             Change::VmSeen(seen) => {
                 self.noting_dropout(&seen.vm.clone(), now, |state| state.vm_seen(*seen, now))
             }

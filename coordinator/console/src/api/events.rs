@@ -120,7 +120,10 @@ impl Console {
                     || has_new_findings
                     || old.points.ways_back().count() != new.points.ways_back().count(),
             ),
-            ("groups", old.groups != new.groups || old.scans.stored_rules().ne(new.scans.stored_rules())),
+            (
+                "groups",
+                old.groups != new.groups || old.scans.stored_rules().ne(new.scans.stored_rules()),
+            ),
             ("findings", old.findings.revision() != new.findings.revision()),
             ("hosts", old.hosts != new.hosts),
             ("people", old.access != new.access),

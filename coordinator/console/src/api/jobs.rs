@@ -68,7 +68,9 @@ async fn unseen_failures(call: Call) -> ApiResult<api::UnseenFailures> {
     let of_scans = scan_ends.filter(|end| end.end == JobEnd::Failed && end.at_ms > since_unix_ms);
 
     Ok(api::UnseenFailures {
-        failures: state.jobs.iter().filter(is_unseen).count() + of_storage.count() + of_scans.count(),
+        failures: state.jobs.iter().filter(is_unseen).count()
+            + of_storage.count()
+            + of_scans.count(),
         since_unix_ms,
     })
 }

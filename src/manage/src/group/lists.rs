@@ -24,8 +24,13 @@ pub(super) fn accept_dropped(
             .accept("--reduce-protection", consent.reduce_protection)?;
     }
 
-    ListEdit { option: "--scan-with", old: &old.scan_rules, new: &new.scan_rules, kind: |name| name }
-        .accept("--replace", consent.replace)?;
+    ListEdit {
+        option: "--scan-with",
+        old: &old.scan_rules,
+        new: &new.scan_rules,
+        kind: |name| name,
+    }
+    .accept("--replace", consent.replace)?;
 
     let old_schedule = old.schedule.clone().unwrap_or_default();
     let new_schedule = new.schedule.clone().unwrap_or_default();

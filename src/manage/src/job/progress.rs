@@ -115,7 +115,8 @@ impl Progress {
             }
         }
         let is_due = !is_waiting && last_line.elapsed() >= LINE_INTERVAL;
-        let has_line = if job.scan.is_some() { is_new || is_due } else { progress.is_some() && is_due };
+        let has_line =
+            if job.scan.is_some() { is_new || is_due } else { progress.is_some() && is_due };
         if self.lines && has_line {
             eprintln!("{name}: {message} ({})", details::progress(job, now()));
             *last_line = Instant::now();

@@ -29,6 +29,10 @@ addTexts({
   "doubt.infected": ["Infected", "Infiziert", "已感染"],
   "doubt.marked-suspect": ["Marked as suspect", "Als verdächtig markiert", "已标记为可疑"],
   "doubt.follows-finding": ["Follows an infected point", "Folgt auf einen infizierten Punkt", "位于已感染的恢复点之后"],
-  noCleanPoint: ["No recovery point is known to be clean. Choose one yourself.", "Kein Wiederherstellungspunkt ist als sauber bekannt. Wählen Sie selbst einen.", "没有已知干净的恢复点，请自行选择。"],
+  noCleanPoint: [
+    "No recovery point is known to be clean. Choose one yourself.",
+    "Kein Wiederherstellungspunkt ist als sauber bekannt. Wählen Sie selbst einen.",
+    "没有已知干净的恢复点，请自行选择。",
+  ],
   choosePoint: ["Choose a recovery point", "Wiederherstellungspunkt wählen", "请选择恢复点"],
 });

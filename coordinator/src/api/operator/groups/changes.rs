@@ -192,7 +192,8 @@ fn validated_edit(
             "a lock cannot be lifted, so it lasts for ten years at most: choose a shorter --lock-for",
         ));
     }
-    let scan_rules = changes.scan_rules.map(|names| stored_rule_names(state, &names)).transpose()?;
+    let scan_rules =
+        changes.scan_rules.map(|names| stored_rule_names(state, &names)).transpose()?;
     let scan_rules = scan_rules.filter(|names| *names != group.scan_rules);
 
     let zone = changes.schedule.zone.clone();
