@@ -277,7 +277,7 @@ async fn stored_rules_scan_the_new_points_of_a_group_and_what_is_unread_is_not_g
     browser.press("4Options").await;
     browser.choose("tools").await;
     browser.press("Save").await;
-    browser.shows("Members").await;
+    browser.shows("Run now").await;
     eventually("the group has the rules", async || {
         let groups = fabric.operator.groups().await;
         if groups[0].scan_rules == ["tools"] { Ok(()) } else { Err(browser.text()) }
