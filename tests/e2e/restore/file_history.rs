@@ -281,6 +281,8 @@ async fn ext4_differs_as_its_mounted_trees_do_also_after_a_restore() {
     assert_eq!(after_restore["earlier_point_id"], points[1]);
     assert_eq!(after_restore["changes"], json!([]));
 
+    // It is held, because its disk was replaced afterwards.
+    done(fabric, &["point", "release", &points[1]]);
     done(fabric, &["point", "delete", &points[1]]);
     assert_eq!(history.diff(&["--vm", "web"])["earlier_point_id"], points[0]);
 }
