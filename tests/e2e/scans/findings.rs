@@ -140,6 +140,7 @@ async fn the_last_clean_point_outlives_retention_and_a_recovery_until_two_operat
     scan(&fabric, &["--vm", "web", "--rules", &tool_rules(&fabric)]);
     run(&fabric, "group create all --every 0s --vm web");
     agree(&fabric, "group retention set all --keep-last 3");
+    agree(&fabric, "group retention accept all");
     await_points(&fabric, &[&points[0], &points[2], &points[3], &points[4]]).await;
     refuses(&fabric, &format!("point delete {}", points[0]), "outrider scan dismiss");
     refuses(&fabric, &format!("point mark {} --clean --reason hope", points[4]), "is not clean");
