@@ -15,7 +15,6 @@ use super::{Finding, Mark, PointPlace, ScanResult};
 use crate::State;
 use crate::points::Point;
 use crate::points::last_clean::CleanReason;
-use crate::retention::moment;
 
 /// Unread parts that a note names.
 const MAX_NAMED_PARTS: usize = 3;
@@ -319,16 +318,14 @@ impl CleanPoint<'_> {
     /// What limits the result. The names of a guest's files are not for every role.
     pub fn notes(&self, state: &State, shows_paths: bool) -> Vec<String> {
         let point = self.point;
-        let mut notes = vec![format!(
-            "The last clean recovery point is {}, of {}.",
-            point.id,
-            moment(point.taken_ms)
-        )];
 
+        let mut notes = Vec::new();
         match self.unproven_count {
             0 => {}
-            1 => notes.push("A newer one is not scanned, or not completely.".to_owned()),
-            count => notes.push(format!("{count} newer ones are not scanned, or not completely.")),
+            1 => notes.push("A newer recovery point was not scanned, or not fully.".to_owned()),
+            count => {
+                notes.push(format!("{count} newer recovery points were not scanned, or not fully."))
+            }
         }
 
         let results = state.scan_results(&point.id).iter();
@@ -342,8 +339,8 @@ impl CleanPoint<'_> {
 
             let such_as = if names.is_empty() { names } else { format!(", such as {names}") };
             notes.push(format!(
-                "Its scan could not read {count} of its files, folders or volumes{such_as}; \
-                 `outrider point show {}` lists them.",
+                "The scan of the last clean point could not read {count} of its files, folders or \
+                 volumes{such_as}; `outrider point show {}` lists them.",
                 point.id
             ));
         }

@@ -168,8 +168,7 @@ fn scanned_vm(
                 is_listed: true,
             });
             // The first note only names the point.
-            scanned.last_clean_notes =
-                clean.notes(state, shows_paths).into_iter().skip(1).collect();
+            scanned.last_clean_notes = clean.notes(state, shows_paths);
         }
         Err(unknown) => scanned.last_clean_unknown = unknown.to_string(),
     }
