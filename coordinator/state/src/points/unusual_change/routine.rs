@@ -57,6 +57,7 @@ impl State {
     pub fn is_routine_baseline(&self, point: &Point) -> bool {
         let progress = self.changes.routine.get(&point.vm);
         progress.is_some_and(|progress| progress.baseline == point.id)
+            && self.missing(&point.id) == 0
             && self.latest(&point.vm).is_some_and(|latest| latest.number > point.number)
     }
 
