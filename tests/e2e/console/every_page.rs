@@ -55,7 +55,7 @@ impl Site {
         }
         let names = fabric.dir().join("names.txt");
         std::fs::write(&names, "update.bin").expect("a file");
-        done(&fabric, &["scan", "rules", "add", "werkzeuge", text(&names)]);
+        done(&fabric, &["scan", "rules", "add", "werkzeuge", "--names", text(&names)]);
 
         let objects = json!({
             "vm": VM, "group": GROUP, "host": "alpha", "node": "s1", "target": "nas",
