@@ -28,7 +28,8 @@ pub(super) fn compare(files: [&DiffFile<'_>; 2], step: &mut dyn FnMut() -> Step)
             let (is_proven, len) = first_part(files, offset, range.end() - offset);
             if !is_proven {
                 for (side, piece) in pieces.iter_mut().enumerate() {
-                    piece.resize(len as usize, 0);
+                    // Unlike `resize`, this is quick in a debug build, too.
+                    *piece = vec![0; len as usize];
                     match files[side].read_stored(offset, piece) {
                         Ok(read) => piece.truncate(read),
                         Err(error) => return Ok(Outcome::Failed(side, error)),
