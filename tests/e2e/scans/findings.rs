@@ -141,7 +141,8 @@ async fn the_last_clean_point_outlives_retention_and_a_recovery_until_two_operat
     run(&fabric, "group create all --every 0s --vm web");
     agree(&fabric, "group retention set all --keep-last 3");
     agree(&fabric, "group retention accept all");
-    await_points(&fabric, &[&points[0], &points[2], &points[3], &points[4]]).await;
+    let kept = [&points[0], &points[2], &points[3], &points[4]];
+    await_points(&fabric, &kept).await;
     refuses(&fabric, &format!("point delete {}", points[0]), "outrider scan dismiss");
     refuses(&fabric, &format!("point mark {} --clean --reason hope", points[4]), "is not clean");
 
@@ -151,6 +152,8 @@ async fn the_last_clean_point_outlives_retention_and_a_recovery_until_two_operat
     fabric.start_coordinator(0).await;
     fabric.settled().await;
     run(&fabric, "fabric confirm-recovery");
+    // The state backup may be from before the expiry.
+    await_points(&fabric, &kept).await;
 
     let finding = run(&fabric, "scan findings")["findings"][0].take();
     assert_eq!(finding["first_point"]["point_id"], json!(points[1]));
@@ -163,7 +166,7 @@ async fn the_last_clean_point_outlives_retention_and_a_recovery_until_two_operat
     assert_eq!(run(&fabric, &format!("{dismiss} --dry-run"))["released_points"], 1);
     agree(&fabric, dismiss);
     assert!(run(&fabric, "audit").to_string().contains("stand_in\\\": ours"));
-    await_points(&fabric, &[&points[2], &points[3], &points[4]]).await;
+    await_points(&fabric, &kept[1..]).await;
 
     let id = finding["finding_id"].as_str().expect("an id");
     run(&fabric, &format!("scan dismiss {id} --undo"));

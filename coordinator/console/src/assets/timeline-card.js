@@ -29,9 +29,7 @@ export function findingNotice(/** @type {ScannedVm} */ { vm, points, findingCoun
   const isMarked = points.some((point) => point.mark?.mark === "suspect");
   if (findingCount === 0 && !isMarked) return null;
 
-  const { point, unknown, notes, is_affected: isAffected } = lastClean;
-  // The first note only names the point.
-  const limits = notes.slice(1);
+  const { point, unknown, notes: limits, is_affected: isAffected } = lastClean;
   const cause = findingCount > 0 ? t("timeline.findings", { n: findingCount }) : t("timeline.marked");
   const verdict = point ? `${t("option.last-clean")}: ${pointLabel(point)}` : t("lastCleanUnknown");
   const restore = h(
