@@ -74,7 +74,7 @@ fn text_of(file: &RuleFile) -> &str {
 fn list_lines(file: &RuleFile) -> impl Iterator<Item = (u64, &str)> {
     let lines = text_of(file).lines().zip(1..);
     let lines = lines.flat_map(|(line, number)| line.split('\r').map(move |part| (number, part)));
-    let is_comment = |line: &str| ["#", ";", "//"].iter().any(|mark| line.starts_with(mark));
+    let is_comment = |line: &str| ["#", "//"].iter().any(|mark| line.starts_with(mark));
 
     lines
         .map(|(number, line)| (number, line.trim()))

@@ -86,7 +86,8 @@ async fn the_commands_of_the_ransomware_page_bring_a_vm_back_in_a_new_fabric() {
     write(desk.path(), "public-rules/known.yar", yara_rule("known", "another stand-in"));
     write(desk.path(), "rules.yar", yara_rule("stand_in", STAND_IN));
     reader.0.extend(["public-rules", "rules.yar"].map(|name| (name, at(name))));
-    old.vm_with("web", "hv1", vec![disk_of(&old, Day::First)]).await;
+    old.vm("web", "hv1", 40 << 20).await;
+    old.lab.replace_disk("web", 0, disk_of(&old, Day::First)).await.expect("replaced");
     done(&old, &["group", "create", "nightly", "--every", "0s", "--vm", "web"]);
     reader.follow(&old, PAGE, "Prepare");
     let first = old.operator.points("web").await.remove(0);

@@ -133,6 +133,7 @@ mod tests {
             (format!("# tools\r\n\r\n{SHA1} *tool.exe\r\n"), SHA1),
             (format!("// tools\r{SHA1};a tool\r"), SHA1),
             (format!("\\{SHA2}  a\\nb\n"), SHA2),
+            (format!(";{SHA1};a tool\n"), SHA1),
             (format!("MD5 (tool) = {MD5}\n"), MD5),
             (format!("\"seen\",\"md5\",\"sha256\"\n\"2026-01-01\",\"{MD5}\",\"{upper}\"\n"), SHA2),
             (format!("Algorithm  Hash  Path\n---------  ----  ----\nSHA256  {upper}  C:\\a"), SHA2),

@@ -11,6 +11,8 @@ use super::{invalid, list_lines};
 const WILDCARDS: [char; 2] = ['*', '?'];
 /// In bytes. An entry is the name of its matches.
 const MAX_ENTRY_LENGTH: usize = 1024;
+const EXPECTED: &str = "expected one name or path of a file, without further columns, a server's \
+                        name or defanging; put it in double quotes if it is meant as written";
 
 #[derive(Default)]
 pub(crate) struct NameList {
@@ -36,10 +38,7 @@ impl NameList {
     pub(super) fn add(&mut self, file: &RuleFile) -> Result<(), RuleError> {
         for (number, line) in list_lines(file) {
             let line = line.split_once(" # ").map_or(line, |(entry, _)| entry.trim_end());
-            let text = line.trim_matches('"');
-            if text.is_empty() || text.len() > MAX_ENTRY_LENGTH || text.contains(char::is_control) {
-                return Err(invalid(file, number, "expected one name or path of a file"));
-            }
+            let text = entry_of(line).ok_or_else(|| invalid(file, number, EXPECTED))?;
 
             let normal = normalise_entry(text);
             if !self.known.insert(normal.clone()) {
@@ -47,6 +46,10 @@ impl NameList {
             }
             let entry = Entry::new(text, &normal);
             let name = last_name(&normal);
+            let may_be_folder = entry.is_path && !name.contains(['.', '*']);
+            if may_be_folder {
+                self.others.push(Entry::new(text, &format!("{normal}/*")));
+            }
             if name.contains(WILDCARDS) {
                 self.others.push(entry);
             } else {
@@ -102,6 +105,25 @@ impl Entry {
             None => subject == self.literal,
         }
     }
+}
+
+/// The name or path in a line. `None` if the line may mean something else, such as a row of a table,
+/// because it would then silently match nothing.
+fn entry_of(line: &str) -> Option<&str> {
+    let quoted = line.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+    let text = quoted.unwrap_or(line);
+    let is_valid = (1..=MAX_ENTRY_LENGTH).contains(&text.len())
+        && !text.contains(|c: char| c == '"' || c.is_control());
+
+    let is_hash = text.len() >= 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_list_item = ["- ", "* ", "• "].iter().any(|bullet| text.starts_with(bullet));
+    let is_on_server = text.starts_with(r"\\") && !text.starts_with(r"\\?\");
+    let has_markup = text.contains([',', ';', '|', '[', '<', '`'])
+        || text.starts_with('\'')
+        || ["(.)", "  "].iter().any(|mark| text.contains(mark));
+    let is_ambiguous = is_hash || is_list_item || is_on_server || has_markup;
+
+    (is_valid && (quoted.is_some() || !is_ambiguous)).then_some(text)
 }
 
 fn normalise(path: &str) -> String {
@@ -173,6 +195,9 @@ mod tests {
             (r"emp\tool.exe", tool, false),
             (r"\Temp\tool.exe", tool, false),
             (r"C:\Users\Ann\", tool, true),
+            (r"C:\Users\Ann", tool, true),
+            (r"C:\Users\An", tool, false),
+            (r#""a,b.exe""#, ("/a,b.exe", "/a,b.exe"), true),
             (r"D:\Temp\tool.exe", without_letter, true),
             ("tool.exe", stream, true),
             ("a.txt:*", stream, true),
@@ -186,6 +211,25 @@ mod tests {
 
             let file = GuestPath { path: path.into(), display: display.into(), ..<_>::default() };
             assert_eq!(list.matches(&file).len(), usize::from(expected), "{entry}");
+        }
+    }
+
+    #[test]
+    fn a_line_that_may_not_be_a_name_is_refused() {
+        for line in [
+            "tool.exe,a tool",
+            r#""tool.exe";"a tool""#,
+            "tool.exe\ta tool",
+            "tool[.]exe",
+            r"\\Temp\\tool\.exe",
+            "'tool.exe'",
+            "- tool.exe",
+            r"\\app\c$\Temp\tool.exe",
+            "900150983cd24fb0d6963f7d28e17f72",
+            "900150983cd24fb0d6963f7d28e17f72  tool.exe",
+            r#"strings: $a = "tool""#,
+        ] {
+            assert_eq!(entry_of(line), None, "{line}");
         }
     }
 }

@@ -28,6 +28,7 @@ impl SingleRequest for api::RestoreRequest {
 
     fn set_point(&mut self, point_id: String) {
         self.point_id = point_id;
+        self.last_clean = false;
     }
 }
 
@@ -42,6 +43,7 @@ impl SingleRequest for api::RollbackRequest {
 
     fn set_point(&mut self, point_id: String) {
         self.point_id = point_id;
+        self.last_clean = false;
     }
 }
 
