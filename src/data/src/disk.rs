@@ -30,7 +30,7 @@ pub(crate) enum Command {
     /// Flatten a disk and its parents into a sparse raw file
     Export(export::Args),
     /// Restore one disk of a recovery point onto a host, and attach it to a VM
-    Restore(restore::Args),
+    Restore(Box<restore::Args>),
     /// Write one disk or volume of a recovery point over a block device of this Linux machine
     Write(Box<write::Args>),
     /// Create a disk
@@ -66,7 +66,7 @@ pub(super) async fn run(command: Command, json: bool) -> CommandResult {
         Command::Info { file } => info::run(&file, json),
         Command::Map { file } => map::run(&file, json),
         Command::Export(args) => export::run(args, json).await,
-        Command::Restore(args) => restore::run(args, json).await,
+        Command::Restore(args) => restore::run(*args, json).await,
         Command::Write(args) => write::run(*args, json).await,
         Command::Create(args) => create::run(&args, json),
         Command::Ls { file, volumes: true, .. } => guest::ls_volumes(&file, json),

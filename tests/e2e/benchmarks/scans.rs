@@ -108,7 +108,7 @@ impl Guest {
             match change % 5 {
                 0 => self.add(root),
                 1 => {
-                    fs::remove_file(Self::path(root, self.files.swap_remove(index))).expect("gone")
+                    fs::remove_file(Self::path(root, self.files.swap_remove(index))).expect("gone");
                 }
                 _ => self.write(&Self::path(root, self.files[index])),
             }

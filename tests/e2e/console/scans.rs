@@ -299,7 +299,8 @@ async fn stored_rules_scan_the_new_points_of_a_group_and_what_is_unread_is_not_g
     browser.visit("changes/web");
     assert!(!browser.shows("could not be read").await.contains("No file differs"));
     browser.visit("files/web?name=update");
-    assert!(browser.shows("No name matches in what could be read").await.contains("disk 1"));
+    let search = browser.shows("no volume has a file system that can be read").await;
+    assert!(!search.contains("No name matches"), "{search}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -4,20 +4,21 @@
 
 use outrider_api::{BackupKind, RecoveryPoint};
 use outrider_harness::object_store::{ObjectServer, ServerKind};
-use outrider_lab::{Comparison, DiskSource};
+use outrider_lab::Comparison;
 use outrider_tests::Fabric;
 use outrider_tests::command::{done, text};
 use outrider_tests::process::Process;
 
 use super::guides::plan_with_the_guides_hosts;
 use super::reader::Reader;
-use crate::backup::page_files::{as_vhdx, have_tools, run};
+use crate::backup::page_files::{have_tools, run};
 use crate::scans::scene::{STAND_IN, TOOL, write, yara_rule};
 
 const PAGE: &str = "guides/ransomware.md";
 const RUNNING_FABRIC: &str = "If the fabric still runs";
 /// The number of that section's block with the scan, which finds the tool.
 const SCAN_BLOCK: usize = 4;
+const DISK_BYTES: u64 = 40 << 20;
 const LEDGER_BYTES: usize = 20 << 20;
 
 /// How far the attack has got, in its order.
@@ -29,8 +30,8 @@ enum Day {
     Encrypted,
 }
 
-/// An ext4 volume with a ledger.
-fn disk_of(fabric: &Fabric, day: Day) -> DiskSource {
+/// Lets the guest write an ext4 volume with a ledger.
+async fn write_volume(fabric: &Fabric, day: Day) {
     const VOLUME_ID: &str = "5ca11ed0-0000-4000-8000-000000000002";
 
     let mut ledger = vec![b'l'; LEDGER_BYTES];
@@ -49,12 +50,12 @@ fn disk_of(fabric: &Fabric, day: Day) -> DiskSource {
 
     let image = folder.join("image");
     run("mke2fs", &["-q", "-t", "ext4", "-U", VOLUME_ID, "-d", text(&root), text(&image), "40M"]);
-    DiskSource::CopyOf(as_vhdx(&folder, &std::fs::read(image).expect("the image")))
+    fabric.lab.guest_copy("web", &image, vec![(0, DISK_BYTES)]).await.expect("written");
 }
 
 async fn back_up(fabric: &Fabric, day: Day) -> RecoveryPoint {
-    fabric.lab.replace_disk("web", 0, disk_of(fabric, day)).await.expect("replaced");
-    let point = fabric.operator.backed_up("web", BackupKind::Full).await;
+    write_volume(fabric, day).await;
+    let point = fabric.operator.backed_up("web", BackupKind::Incremental).await;
 
     done(fabric, &["target", "copy", "cloud", "--wait"]);
     point
@@ -86,8 +87,8 @@ async fn the_commands_of_the_ransomware_page_bring_a_vm_back_in_a_new_fabric() {
     write(desk.path(), "public-rules/known.yar", yara_rule("known", "another stand-in"));
     write(desk.path(), "rules.yar", yara_rule("stand_in", STAND_IN));
     reader.0.extend(["public-rules", "rules.yar"].map(|name| (name, at(name))));
-    old.vm("web", "hv1", 40 << 20).await;
-    old.lab.replace_disk("web", 0, disk_of(&old, Day::First)).await.expect("replaced");
+    old.vm("web", "hv1", DISK_BYTES).await;
+    write_volume(&old, Day::First).await;
     done(&old, &["group", "create", "nightly", "--every", "0s", "--vm", "web"]);
     reader.follow(&old, PAGE, "Prepare");
     let first = old.operator.points("web").await.remove(0);

@@ -109,7 +109,7 @@ pub(crate) async fn run(story: Story) -> Report {
         if world.shape.standbys {
             world.settle_standbys().await;
         }
-        world.settle().await;
+        Box::pin(world.settle()).await;
     };
     tokio::select! {
         () = Box::pin(tell) => {}

@@ -324,7 +324,8 @@ impl CleanPoint<'_> {
             0 => {}
             1 => notes.push("A newer recovery point was not scanned, or not fully.".to_owned()),
             count => {
-                notes.push(format!("{count} newer recovery points were not scanned, or not fully."))
+                notes
+                    .push(format!("{count} newer recovery points were not scanned, or not fully."));
             }
         }
 

@@ -23,44 +23,44 @@ pub(super) struct Scenario {
 pub(super) const SCENARIOS: &[Scenario] = &[
     attack("whole", "all files, in place", 1, |w| w.encrypt(1000..=1000, |_| true)),
     attack("copies", "10 to 30% of the data, as new files", 1, |w| {
-        w.rewrite(100..=300, Some(COMPRESSED))
+        w.rewrite(100..=300, Some(COMPRESSED));
     }),
     attack("half", "every second 4 KiB of all files", 1, |w| {
-        w.encrypt(1000..=1000, |block| block % 2 == 0)
+        w.encrypt(1000..=1000, |block| block % 2 == 0);
     }),
     attack("tenth", "every tenth 4 KiB of all files", 1, |w| {
-        w.encrypt(1000..=1000, |block| block % 10 == 0)
+        w.encrypt(1000..=1000, |block| block % 10 == 0);
     }),
     attack("headers", "the first 4 KiB of all files", 1, |w| {
-        w.encrypt(1000..=1000, |block| block == 0)
+        w.encrypt(1000..=1000, |block| block == 0);
     }),
     attack("slow", "2% of the data a day, for 10 days", 10, |w| w.encrypt(20..=20, |_| true)),
     attack("slower", "0.5% of the data a day, for 20 days", 20, |w| w.encrypt(5..=5, |_| true)),
     harmless("ordinary", "28 ordinary days", 28, |_| {}),
     harmless("update", "an update: 3 to 10% programs, and their packages", 1, Workload::update),
     harmless("small-archive", "a new archive of 0.5 to 3% of the data", 1, |w| {
-        w.add(COMPRESSED, 5..=30)
+        w.add(COMPRESSED, 5..=30);
     }),
     harmless("large-archive", "a new archive of 5 to 20% of the data", 1, |w| {
-        w.add(COMPRESSED, 50..=200)
+        w.add(COMPRESSED, 50..=200);
     }),
     harmless("defragmentation", "defragmentation that moves 10 to 50% of the data", 1, |w| {
-        w.rewrite(100..=500, None)
+        w.rewrite(100..=500, None);
     }),
     attack("stubs-copies", "deduplicated files, as new files", 1, Workload::replace_stubs)
         .on_stubs(),
     attack("stubs-whole", "deduplicated files, which are rehydrated", 1, |w| {
-        w.encrypt_rehydrated(|_| true)
+        w.encrypt_rehydrated(|_| true);
     })
     .on_stubs(),
     attack("stubs-tenth", "every tenth 4 KiB of the same", 1, |w| {
-        w.encrypt_rehydrated(|block| block % 10 == 0)
+        w.encrypt_rehydrated(|block| block % 10 == 0);
     })
     .on_stubs(),
     attack("stubs-kept", "deduplicated files, which stay stubs", 1, |w| w.encrypt_stubs(|_| true))
         .on_stubs(),
     attack("stubs-kept-tenth", "every tenth 4 KiB of those", 1, |w| {
-        w.encrypt_stubs(|block| block % 10 == 0)
+        w.encrypt_stubs(|block| block % 10 == 0);
     })
     .on_stubs(),
     harmless("deduplication", "the first deduplication of all files", 1, Workload::deduplicate)
@@ -78,11 +78,11 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     attack("bin", "one of four shares, into the recycle bin", 1, |w| w.rename_share(".Trash-0"))
         .on_shares(),
     attack("drain", "25% of the rest of one share a day, for 4 days", 4, |w| {
-        w.delete_files(SHARES[0], 25..=25)
+        w.delete_files(SHARES[0], 25..=25);
     })
     .on_shares(),
     harmless("tidying", "10 to 40% of a share are deleted", 1, |w| {
-        w.delete_files(SHARES[0], 10..=40)
+        w.delete_files(SHARES[0], 10..=40);
     })
     .on_shares(),
     harmless("renaming", "a share is renamed", 1, |w| w.rename_share("renamed")).on_shares(),
@@ -98,7 +98,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     harmless("rotation", "a folder of daily exports replaces the one before", 2, Workload::rotate)
         .after(Workload::rotate),
     harmless("upgrade", "a program's old version is deleted", 1, |w| {
-        w.delete_files("opt", 100..=100)
+        w.delete_files("opt", 100..=100);
     })
     .after(Workload::install_program),
     harmless(
