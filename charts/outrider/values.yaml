@@ -49,7 +49,8 @@ coordinator:
     storageClass: ""
   resources:
     requests: {cpu: 250m, memory: 512Mi}
-    limits: {memory: 1Gi}
+    # A scan needs up to 2 GiB in a process of its own, and so does the check of its rules on the leader.
+    limits: {memory: 5Gi}
   # required: two members never share a node of Kubernetes. preferred: they avoid it. none.
   antiAffinity: required
   # These two also place the reconciler and all Jobs.
