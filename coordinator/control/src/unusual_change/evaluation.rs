@@ -24,7 +24,7 @@ const FIGURES: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/src/unusual_change/evaluation/figures.txt");
 const MANUAL: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/internals/rules/unusual-change.md");
-const TEST_GUESTS: Range<u64> = 100..124;
+const TEST_GUESTS: Range<u64> = 100..112;
 /// Ordinary days between the first backup and each scenario.
 const HISTORY_DAYS: usize = 21;
 

@@ -2,9 +2,6 @@
 
 use super::workload::{COMPRESSED, SHARES, Workload};
 
-/// Scenarios that rearrange a volume are played only on the guests below this one.
-const COSTLY_GUESTS_END: u64 = super::TEST_GUESTS.start + 12;
-
 #[derive(Clone, Copy)]
 pub(super) struct Scenario {
     pub(super) name: &'static str,
@@ -145,7 +142,6 @@ impl Scenario {
     }
 
     pub(super) fn applies_to(&self, seed: u64) -> bool {
-        let is_costly = self.needs_ntfs || self.prepare.is_some();
-        (!self.needs_ntfs || Workload::has_ntfs(seed)) && (!is_costly || seed < COSTLY_GUESTS_END)
+        !self.needs_ntfs || Workload::has_ntfs(seed)
     }
 }
