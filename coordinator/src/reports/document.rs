@@ -100,6 +100,7 @@ pub fn threat(threat: &ReportedThreat) -> String {
     let end = match threat.ended_unix_ms.map(time) {
         None => "still open".to_owned(),
         Some(ended) if outcome == "expected" => format!("accepted as expected at {ended} UTC"),
+        Some(ended) if outcome == "repaired" => format!("out of the VM's data since {ended} UTC"),
         Some(ended) if reason.is_empty() => format!("{outcome} at {ended} UTC"),
         Some(ended) => format!("{outcome} at {ended} UTC: {reason}"),
     };

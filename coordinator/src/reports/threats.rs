@@ -91,7 +91,9 @@ fn reported(threat: &Threat) -> api::ReportedThreat {
     };
     let (outcome, reason) = match &threat.end {
         None => ("open", ""),
-        Some((_, ThreatOutcome::Cleared)) => ("cleared", ""),
+        Some((_, ThreatOutcome::Cleared)) if kind == "unusual-change" => ("cleared", ""),
+        // The finding or the mark itself stays, for the old points.
+        Some((_, ThreatOutcome::Cleared)) => ("repaired", ""),
         Some((_, ThreatOutcome::Expected)) => ("expected", ""),
         Some((_, ThreatOutcome::Dismissed { reason })) => ("dismissed", reason.as_str()),
     };

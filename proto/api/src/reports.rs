@@ -202,7 +202,7 @@ pub struct ReportedThreat {
     /// When the first affected recovery point was taken.
     pub began_unix_ms: u64,
     pub noticed_unix_ms: u64,
-    /// `open`, `cleared`, `expected` or `dismissed`.
+    /// `open`, `cleared`, `expected`, `dismissed`, or `repaired`: only older points have it.
     pub outcome: String,
     /// Null while it is open.
     pub ended_unix_ms: Option<u64>,

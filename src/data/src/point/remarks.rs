@@ -22,7 +22,7 @@ pub(super) fn remarks(kind: &str, point: &api::RecoveryPoint) -> String {
     } else if has_doubt("marked-suspect") {
         text.insert_str(0, "MARKED SUSPECT, ");
     } else if has_doubt("follows-finding") {
-        text.push_str(", follows a finding");
+        text.push_str(", follows a finding or a suspect mark");
     } else if point.mark.is_some() {
         text.push_str(", marked clean");
     } else if let Some(scan) = point.scans.last() {

@@ -16,6 +16,7 @@ addTexts({
   "report.noticed": ["Noticed {time}; {outcome}", "Bemerkt {time}; {outcome}", "发现于 {time}；{outcome}"],
   "report.outcome.open": ["still open", "noch offen", "尚未处理"],
   "report.outcome.cleared": ["cleared", "aufgehoben", "已解除"],
+  "report.outcome.repaired": ["no longer in the VM's data", "nicht mehr in den Daten der VM", "已不在虚拟机的数据中"],
   "report.outcome.expected": ["accepted as expected", "als erwartet bestätigt", "已确认为预期变化"],
   "report.outcome.dismissed": ["dismissed", "verworfen", "已忽略"],
   "report.doubtful": ["restored a doubtful point: proves nothing", "zweifelhaften Punkt wiederhergestellt: kein Beleg", "恢复的是可疑恢复点：不能作为验证"],
