@@ -167,6 +167,8 @@ pub struct DismissRequest {
     pub reason: String,
     /// Open the findings again.
     pub undo: bool,
+    /// Accept that the old points of a repaired VM can be restored without a warning.
+    pub accept_infected: bool,
     /// Only show what it would do.
     pub dry_run: bool,
 }

@@ -48,6 +48,9 @@ pub(crate) struct DismissArgs {
     /// Open dismissed findings again
     #[arg(long, conflicts_with = "reason")]
     undo: bool,
+    /// Also if a repaired VM's old recovery points and copies still have the finding
+    #[arg(long, conflicts_with = "undo")]
+    accept_infected: bool,
     /// Show what would be done, and do nothing
     #[arg(long)]
     dry_run: bool,
@@ -154,6 +157,7 @@ pub(crate) async fn dismiss(args: DismissArgs, json: bool) -> CommandResult {
         vm: args.vm.unwrap_or_default(),
         reason: args.reason.unwrap_or_default(),
         undo: args.undo,
+        accept_infected: args.accept_infected,
         dry_run: args.dry_run,
     };
     let effects = args.connection.open()?.call(api::finding_calls::dismiss(), &request).await?;

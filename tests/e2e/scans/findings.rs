@@ -108,12 +108,19 @@ async fn each_command_takes_the_last_clean_point_and_none_an_infected_one_unaske
     run(&fabric, &format!("restore --point {infected} --test disks --wait"));
     run(&fabric, &format!("restore --point {infected} --name evidence --accept-infected --wait"));
 
+    let copy = run(&fabric, "restore --vm web --last-clean --name inspected --wait");
+    assert_eq!(copy["jobs"][0]["point_id"], json!(clean), "{copy}");
+
     let restored = run(&fabric, "restore --group all --last-clean --overwrite --power-on --wait");
     let jobs = restored["jobs"].as_array().expect("jobs");
     assert_eq!(Vec::from_iter(jobs.iter().map(|job| &job["point_id"])), [&json!(clean)]);
     let next = fabric.operator.backed_up("web", BackupKind::Incremental).await;
     assert_eq!((next.doubts.len(), day(&fabric, "--vm web").as_str()), (0, "day 2"));
     await_condition(&fabric, false).await;
+
+    let dismiss = "scan dismiss --rule stand_in --reason repaired";
+    refuses(&fabric, dismiss, "3 of its recovery points and ways back");
+    run(&fabric, &format!("{dismiss} --accept-infected"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

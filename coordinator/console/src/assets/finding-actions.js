@@ -5,6 +5,7 @@ import { h } from "./dom.js";
 import { plainPath } from "./format.js";
 import { badge, field, option } from "./parts.js";
 import { planDialog } from "./plan-dialog.js";
+import { askingAboutRisk } from "./risk.js";
 import { pointLabel } from "./point-parts.js";
 import { t, word } from "./texts.js";
 import "./texts/findings.js";
@@ -55,7 +56,10 @@ export async function dismiss(/** @type {Api.Finding[]} */ findings, { undo = fa
     read: () => ({ finding_ids: findings.map((finding) => finding.finding_id), undo }),
     preview: (request) => ask("POST", "/findings/dismiss", { ...request, dry_run: true }),
     describe: effects,
-    send: (request, shown) => ask("POST", "/findings/dismiss", { ...request, reason: reason.value }, shown),
+    send: (request, shown) =>
+      askingAboutRisk((isAccepted) =>
+        ask("POST", "/findings/dismiss", { ...request, reason: reason.value, accept_infected: isAccepted }, shown),
+      ),
   });
   return report(answer, t(undo ? "dismiss.undone" : "dismiss.done", { n: answer.changed }));
 }

@@ -45,8 +45,8 @@ fn alarm(state: &State, vm: &VmKey, findings: &[&Finding]) -> Option<Alarm> {
         )
     } else {
         format!(
-            "the VM no longer has that data. Once it is sound, mark the first point that {list} \
-             names as suspect, and end the alarm with `outrider scan dismiss`"
+            "the VM no longer has that data, but {list} names old points that do. When they and \
+             their copies are gone, end the alarm with `outrider scan dismiss`"
         )
     };
     Some(Alarm::new(AlarmCode::ScanFinding, format!("vm/{vm}"), what, Advice::from(next)))

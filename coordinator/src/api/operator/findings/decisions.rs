@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use outrider_api as api;
 use outrider_proto::error_code::{BAD_REQUEST, FINDING_REFUSED};
 use outrider_proto::ids::{PointId, VmKey};
+use outrider_proto::risk::Risk;
 use outrider_proto::status::status;
 use outrider_state::findings::{FindingChange, FindingId, FindingSelection, MarkKind};
 use outrider_state::points::last_clean::CleanReason;
@@ -34,6 +35,8 @@ struct Decision {
     /// The points or findings that it changes.
     changed: usize,
     dry_run: bool,
+    /// Whether it may end the doubt about data from which a VM was restored away.
+    may_clear_old_data: bool,
 }
 
 impl OperatorService {
@@ -64,6 +67,8 @@ impl OperatorService {
                 reason,
             },
             dry_run: request.dry_run,
+            // A mark names the very points that it judges.
+            may_clear_old_data: true,
         };
         Box::pin(self.carry_out_decision(&state, decision)).await
     }
@@ -87,7 +92,13 @@ impl OperatorService {
         };
         let identity = format!("{action} findings {}", fingerprint(&format!("{ids:?}")));
 
-        let decision = Decision { change, identity, changed: ids.len(), dry_run: request.dry_run };
+        let decision = Decision {
+            change,
+            identity,
+            changed: ids.len(),
+            dry_run: request.dry_run,
+            may_clear_old_data: request.accept_infected,
+        };
         Box::pin(self.carry_out_decision(&state, decision)).await
     }
 
@@ -133,6 +144,10 @@ impl OperatorService {
         })?;
         if decision.dry_run || decision.changed == 0 {
             return Ok(effects);
+        }
+
+        if let Some(risk) = vms.iter().find_map(|vm| risk_of_old_data(before, &after, vm)) {
+            risk.unless(decision.may_clear_old_data)?;
         }
 
         if released_points > 0 {
@@ -282,6 +297,34 @@ fn effect_on(state: &State, vm: &VmKey) -> api::VmFindingEffect {
         open_findings: state.findings_of(vm).filter(|finding| finding.is_open()).count(),
         last_clean: clean.map(|point| view::point_of_finding(state, point.id, point.taken_ms)),
     }
+}
+
+/// An operator who has repaired a VM has taken its finding for real. Without the finding, the points
+/// and copies that still have it would be restored like any other.
+fn risk_of_old_data(before: &State, after: &State, vm: &VmKey) -> Option<Risk> {
+    if before.infection_of_disks(vm).is_some() {
+        return None;
+    }
+
+    let ways_back = before.points.ways_back().filter(|point| point.vm == *vm);
+    let points = before.points.of(vm).chain(ways_back);
+    let points = points.filter(|point| before.is_tainted(point) && !after.is_tainted(point));
+    let repositories = before.offsite.targets.values().flat_map(|own| own.repositories.values());
+    let copies =
+        repositories.flat_map(|repository| repository.copies.of(vm)).filter(|(id, copy)| {
+            !copy.deleted
+                && before.is_copy_tainted(**id, copy)
+                && !after.is_copy_tainted(**id, copy)
+        });
+    let (points, copies) = (points.count(), copies.count());
+
+    let harm = format!(
+        "VM {:?} no longer has the finding, but {points} of its recovery points and ways back and \
+         {copies} of its off-site copies have or follow it, and could then be restored without a \
+         warning. Wait until they are gone, or mark the first of them as suspect",
+        view::vm_name(before, vm)
+    );
+    (points + copies > 0).then(|| Risk::new(harm, "--accept-infected"))
 }
 
 /// The points that were kept, here or on a target, and that retention may take afterwards.
