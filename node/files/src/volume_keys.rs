@@ -73,7 +73,7 @@ impl Volumes {
     /// A file of one of these volumes, or a stream of it, named alike in each point. Blocks.
     #[must_use]
     pub fn guest_path(&self, volume: &Volume, names: &[Name], stream: Option<&Name>) -> GuestPath {
-        let stream = stream.map_or_default(|stream| format!(":{stream}"));
+        let stream = stream.map(|stream| format!(":{stream}")).unwrap_or_default();
         let display = match self.drive_letter(volume) {
             Some(letter) => windows_path(letter, names),
             None => path_of(self.path_in_guest(volume, names).as_deref().unwrap_or(names)),

@@ -165,7 +165,7 @@ impl<'p> Versions<'p> {
         };
 
         let [(earlier, earlier_streams), (later, later_streams)] =
-            files.map(|file| file.map_or_default(split));
+            files.map(|file| file.map(split).unwrap_or_default());
         self.settle([earlier, later], relation, report)?;
 
         let mut earlier_streams = earlier_streams.into_iter().peekable();

@@ -73,7 +73,7 @@ pub(super) fn plan<'p>(
     }
 
     let unread = [
-        earlier.map_or_default(|earlier| unread_in(earlier, Some(later))),
+        earlier.map(|earlier| unread_in(earlier, Some(later))).unwrap_or_default(),
         unread_in(later, earlier),
     ];
     // What is unreadable in both points is no volume that one of them can read.
@@ -125,7 +125,7 @@ fn pair_up<'p>(
         |tree| tree.point.volumes.place_of(tree.volume),
     ];
 
-    let mut unpaired = earlier.map_or_default(trees_of);
+    let mut unpaired = earlier.map(trees_of).unwrap_or_default();
     let mut pairs = Vec::from_iter(trees_of(later).into_iter().map(|tree| [None, Some(tree)]));
     for mark_of in marks {
         for [partner, tree] in pairs.iter_mut().filter(|[partner, _]| partner.is_none()) {

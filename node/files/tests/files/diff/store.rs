@@ -57,8 +57,9 @@ impl Store {
         let size = disk.info().size;
         let chunk_bytes = u64::from(CHUNK_BYTES);
         let list = self.folder.join(format!("{slot}.chunks"));
-        let previous: Vec<SavedChunk> =
-            fs::read(&list).map_or_default(|bytes| postcard::from_bytes(&bytes).expect("a list"));
+        let previous: Vec<SavedChunk> = fs::read(&list)
+            .map(|bytes| postcard::from_bytes(&bytes).expect("a list"))
+            .unwrap_or_default();
 
         let mut chunks = vec![ChunkRef::HOLE; size.div_ceil(chunk_bytes) as usize];
         for range in &disk.allocated().expect("known").align_out(chunk_bytes, size) {
