@@ -410,7 +410,7 @@ fn no_package_depends_on_what_the_architecture_forbids() {
 
 #[test]
 fn packages_and_cargo_install_optimise_all_code_alike() {
-    const MAX_EXCEPTIONS: usize = 10;
+    const MAX_EXCEPTIONS: usize = 12;
 
     let manifest: toml::Table = include_str!("../../../Cargo.toml").parse().expect("TOML");
     let release = &manifest["profile"]["release"];
