@@ -103,7 +103,7 @@ async fn limit_and_remove_host(browser: &Browser, name: &str) {
     browser.fill("backup_limit", "0.5").await;
     browser.fill("job_limit", "2").await;
     submit(browser).await;
-    browser.shows("backups 512.0 KiB/s · 2 jobs at a time").await;
+    browser.shows("backups 512 KiB/s · 2 jobs at a time").await;
     browser.press("Drain").await;
     submit(browser).await;
     browser.shows("is drained, and can be removed").await;
