@@ -89,9 +89,10 @@ fn reported(threat: &Threat) -> api::ReportedThreat {
         ThreatSubject::Finding { rule } => ("finding", rule.as_str()),
         ThreatSubject::Mark { reason, .. } => ("marked", reason.as_str()),
     };
+    let is_change = matches!(threat.subject, ThreatSubject::UnusualChange { .. });
     let (outcome, reason) = match &threat.end {
         None => ("open", ""),
-        Some((_, ThreatOutcome::Cleared)) if kind == "unusual-change" => ("cleared", ""),
+        Some((_, ThreatOutcome::Cleared)) if is_change => ("cleared", ""),
         // The finding or the mark itself stays, for the old points.
         Some((_, ThreatOutcome::Cleared)) => ("repaired", ""),
         Some((_, ThreatOutcome::Expected)) => ("expected", ""),

@@ -115,7 +115,8 @@ impl State {
         Outcome::Done
     }
 
-    fn repositories(&self) -> impl Iterator<Item = &Repository> {
+    /// The repositories of all targets.
+    pub fn repositories(&self) -> impl Iterator<Item = &Repository> {
         self.offsite.targets.values().flat_map(|target| target.repositories.values())
     }
 }

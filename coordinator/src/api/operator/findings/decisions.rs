@@ -308,23 +308,25 @@ fn risk_of_old_data(before: &State, after: &State, vm: &VmKey) -> Option<Risk> {
 
     let ways_back = before.points.ways_back().filter(|point| point.vm == *vm);
     let points = before.points.of(vm).chain(ways_back);
-    let points = points.filter(|point| before.is_tainted(point) && !after.is_tainted(point));
-    let repositories = before.offsite.targets.values().flat_map(|own| own.repositories.values());
-    let copies =
-        repositories.flat_map(|repository| repository.copies.of(vm)).filter(|(id, copy)| {
-            !copy.deleted
-                && before.is_copy_tainted(**id, copy)
-                && !after.is_copy_tainted(**id, copy)
-        });
-    let (points, copies) = (points.count(), copies.count());
+    let freed_points =
+        points.filter(|point| before.is_tainted(point) && !after.is_tainted(point)).count();
+
+    let copies = before.repositories().flat_map(|repository| repository.copies.of(vm));
+    let freed_copies = copies
+        .filter(|(_, copy)| !copy.deleted)
+        .filter(|(id, copy)| {
+            before.is_copy_tainted(**id, copy) && !after.is_copy_tainted(**id, copy)
+        })
+        .count();
 
     let harm = format!(
-        "VM {:?} no longer has the finding, but {points} of its recovery points and ways back and \
-         {copies} of its off-site copies have or follow it, and could then be restored without a \
-         warning. Wait until they are gone, or mark the first of them as suspect",
+        "VM {:?} no longer has the finding, but {freed_points} of its recovery points and ways \
+         back and {freed_copies} of its off-site copies have or follow it, and could then be \
+         restored without a warning. Wait until they are gone, or mark the first of them as \
+         suspect",
         view::vm_name(before, vm)
     );
-    (points + copies > 0).then(|| Risk::new(harm, "--accept-infected"))
+    (freed_points + freed_copies > 0).then(|| Risk::new(harm, "--accept-infected"))
 }
 
 /// The points that were kept, here or on a target, and that retention may take afterwards.
@@ -337,7 +339,7 @@ fn count_released(before: &State, after: &State, vms: &BTreeSet<VmKey>) -> usize
     for vm in vms {
         compare(before.points_kept_for_findings(vm), after.points_kept_for_findings(vm));
     }
-    for repository in before.offsite.targets.values().flat_map(|own| own.repositories.values()) {
+    for repository in before.repositories() {
         compare(before.last_clean_copies(repository), after.last_clean_copies(repository));
     }
     released.len()
