@@ -255,10 +255,10 @@ fn golden_records_open_to_the_same_bytes_for_ever() {
     let page = Links::Page { level: 1, children: vec![ChunkId([5; 32]), ChunkId::HOLE] }.encode();
     let manifest = manifest();
     let mut body = 1u16.to_le_bytes().to_vec();
-    body.extend(postcard::to_stdvec(&manifest).expect("encodes"));
+    body.extend(postcard::to_vec(&manifest).expect("encodes"));
     let (journal_clear, journal_entry) = journal();
     let mut journal_body = 1u16.to_le_bytes().to_vec();
-    journal_body.extend(postcard::to_stdvec(&journal_entry).expect("encodes"));
+    journal_body.extend(postcard::to_vec(&journal_entry).expect("encodes"));
     let samples = vec![
         ("data-stored".to_owned(), seal(Kind::Data, b"", b"short plain bytes")),
         ("page".to_owned(), seal(Kind::Page, &page, b"")),

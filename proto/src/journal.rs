@@ -5,6 +5,7 @@
 //! epoch. Clear bytes: version u16 (1), zero u16, sequence u32, job 16, checkpoint 16, lease epoch u64 (48 bytes). The sealed
 //! body is a version (16 bits) and a [`JournalEntry`] in postcard encoding.
 
+use postcard::{DeserializerError, SerializerError};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{CheckpointId, ChunkId, DiskId, JobId, LeaseEpoch, PointId};
@@ -206,7 +207,7 @@ impl JournalEntry {
     /// [`JournalError`].
     pub fn seal(&self, sealer: &Sealer, clear: &JournalClear) -> Result<Record, JournalError> {
         let clear = clear.encode();
-        let failed = |e: postcard::Error| JournalError::Body(e.to_string());
+        let failed = |e: SerializerError<_, _>| JournalError::Body(e.to_string());
         let extended = match self {
             Self::Start(s) if !s.excluded.is_empty() || !s.omitted.is_empty() => Some(s),
             _ => None,
@@ -218,13 +219,13 @@ impl JournalEntry {
             (_, Some(_)) => VERSION_WITH_EXCLUDED,
             (_, None) => JOURNAL_VERSION,
         });
-        let mut body = postcard::to_extend(self, body).map_err(failed)?;
+        postcard::to_extend(self, &mut body).map_err(failed)?;
         if let Some(start) = extended {
             let nothing = vec![Vec::new(); start.disks.len()];
             let excluded = if start.excluded.is_empty() { &nothing } else { &start.excluded };
-            body = postcard::to_extend(excluded, body).map_err(failed)?;
+            postcard::to_extend(excluded, &mut body).map_err(failed)?;
             if !start.omitted.is_empty() {
-                body = postcard::to_extend(&start.omitted, body).map_err(failed)?;
+                postcard::to_extend(&start.omitted, &mut body).map_err(failed)?;
             }
         }
         let id = sealer.id_of(Kind::Journal, &clear, &body);
@@ -243,7 +244,7 @@ impl JournalEntry {
         if !(JOURNAL_VERSION..=VERSION_OF_HISTORIES).contains(&version) {
             return Err(JournalError::Body(format!("version {version}")));
         }
-        let failed = |e: postcard::Error| JournalError::Body(e.to_string());
+        let failed = |e: DeserializerError<_, _>| JournalError::Body(e.to_string());
         let (mut entry, rest): (Self, &[u8]) =
             postcard::take_from_bytes(r.rest()).map_err(failed)?;
         match &mut entry {

@@ -315,11 +315,13 @@ impl Manifest {
             None if self.tree.former.is_empty() => MANIFEST_VERSION,
             None => VERSION_WITH_FORMER,
         });
-        let failed =
-            |e: postcard::Error| ManifestError::Body { id: ChunkId::HOLE, detail: e.to_string() };
-        let body = postcard::to_extend(self, body).map_err(failed)?;
+        let failed = |e: sections::EncodeError| ManifestError::Body {
+            id: ChunkId::HOLE,
+            detail: e.to_string(),
+        };
+        postcard::to_extend(self, &mut body).map_err(failed)?;
         let sections = sections::of(self).map_err(failed)?;
-        let body = postcard::to_extend(&sections, body).map_err(failed)?;
+        postcard::to_extend(&sections, &mut body).map_err(failed)?;
         let id = sealer.id_of(Kind::Page, &clear, &body);
         sealer.seal(Kind::Page, id, &clear, &body).map_err(|e| ManifestError::Seal(id, e))
     }

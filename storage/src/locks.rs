@@ -199,7 +199,7 @@ impl PointLocks {
     fn save(&self, state: &mut MutexGuard<'_, LockFile>) -> Result<(), FsError> {
         let now =
             LockFile { ran_ms: self.ran(state), locks: state.locks.clone(), ..LockFile::default() };
-        let mut bytes = postcard::to_stdvec(&now).expect("numbers always encode");
+        let mut bytes = postcard::to_vec(&now).expect("numbers always encode");
         let sum = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&sum.to_le_bytes());
         MutexGuard::unlocked(state, || fs::write_atomic(&self.path, &bytes))?;

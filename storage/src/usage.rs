@@ -52,7 +52,7 @@ impl UsageHistory {
         let now = Sample { at_ms, free_bytes };
         let mut samples = self.samples.lock();
         if add(&mut samples, now) {
-            let bytes = postcard::to_stdvec(&*samples).expect("numbers always encode");
+            let bytes = postcard::to_vec(&*samples).expect("numbers always encode");
             if let Err(error) = fs::write_atomic(&self.path, &bytes) {
                 tracing::debug!(%error, "the history of free space was not kept");
             }

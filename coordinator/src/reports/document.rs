@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use outrider_api::{
     AuditEntry, NOT_RECORDED, ProtectionGap, ProtectionReport, ReportedPolicy, ReportedRestore,
     ReportedThreat, VmProtection, text,
@@ -253,11 +253,7 @@ fn with_character_references(html: &str) -> String {
     ascii
 }
 
-fn table<T, const N: usize>(
-    headers: [&str; N],
-    rows: &[T],
-    cells: fn(&T) -> [String; N],
-) -> Markup {
+fn table<T, const N: usize>(headers: [&str; N], rows: &[T], cells: fn(&T) -> [String; N]) -> Html {
     html! {
         @if rows.is_empty() { p { "None." } } @else {
             table {

@@ -38,7 +38,7 @@ fn add(folder: &Path, image: &Path) -> Result<(), Box<dyn Error>> {
     let disk = Store::new(folder).add("disk", image);
     let mut files = (0..u32::MAX).map(|number| folder.join(format!("{number}.point")));
     let file = files.find(|file| !file.exists()).ok_or("the folder is full")?;
-    Ok(fs::write(file, postcard::to_stdvec(&disk)?)?)
+    Ok(fs::write(file, postcard::to_vec(&disk)?)?)
 }
 
 fn compare(folder: &Path, first: u32, last: u32) -> Result<(), Box<dyn Error>> {

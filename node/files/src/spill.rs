@@ -58,7 +58,7 @@ impl SpillFile {
         for value in values {
             let header = bytes.len();
             bytes.extend([0; 4]);
-            postcard::to_io(&value, &mut bytes).map_err(io::Error::other)?;
+            postcard::to_extend(&value, &mut bytes).map_err(io::Error::other)?;
             let len = (bytes.len() - header - 4) as u32;
             bytes[header..][..4].copy_from_slice(&len.to_le_bytes());
 

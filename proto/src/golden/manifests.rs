@@ -56,9 +56,9 @@ fn formats_that_are_unknown_or_of_too_many_disks_are_refused() {
     for formats in [vec![9_u8], vec![0, 0]] {
         let clear = manifest.links().encode();
         let mut body = 2u16.to_le_bytes().to_vec();
-        body.extend(postcard::to_stdvec(&manifest).expect("encodes"));
-        let section = postcard::to_stdvec(&formats).expect("encodes");
-        body.extend(postcard::to_stdvec(&[(3_u16, section)].as_slice()).expect("encodes"));
+        body.extend(postcard::to_vec(&manifest).expect("encodes"));
+        let section = postcard::to_vec(&formats).expect("encodes");
+        body.extend(postcard::to_vec(&[(3_u16, section)].as_slice()).expect("encodes"));
         let id = sealer.id_of(Kind::Page, &clear, &body);
         let sealed = sealer.seal(Kind::Page, id, &clear, &body).expect("seals");
         Manifest::open(&sealer, &sealed).expect_err("formats that do not fit");
@@ -71,8 +71,8 @@ fn sections_of_a_later_release_are_skipped_and_a_tree_that_does_not_fit_is_refus
     let seal = |manifest: &Manifest, sections: &[(u16, Vec<u8>)]| {
         let clear = manifest.links().encode();
         let mut body = 2u16.to_le_bytes().to_vec();
-        body.extend(postcard::to_stdvec(manifest).expect("encodes"));
-        body.extend(postcard::to_stdvec(sections).expect("encodes"));
+        body.extend(postcard::to_vec(manifest).expect("encodes"));
+        body.extend(postcard::to_vec(sections).expect("encodes"));
         let id = sealer.id_of(Kind::Page, &clear, &body);
         sealer.seal(Kind::Page, id, &clear, &body).expect("seals")
     };
@@ -81,7 +81,7 @@ fn sections_of_a_later_release_are_skipped_and_a_tree_that_does_not_fit_is_refus
     assert_eq!(Manifest::open(&sealer, &later).expect("opens"), plain);
     let mut odd = manifest_with_sections();
     odd.tree.layers[0].clear();
-    let tree = postcard::to_stdvec(&odd.tree).expect("encodes");
+    let tree = postcard::to_vec(&odd.tree).expect("encodes");
     Manifest::open(&sealer, &seal(&odd, &[(2, tree)])).expect_err("a layer too many");
 }
 

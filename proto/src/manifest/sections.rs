@@ -1,6 +1,8 @@
 //! Numbered sections that follow the body of a manifest. Readers skip numbers that they do not
 //! know.
 
+use std::convert::Infallible;
+
 use super::{
     CheckpointFacts, CheckpointTree, DiskManifest, FormerDisk, FrozenLayer, Hardware, ImageFormat,
     Machine, Manifest, UnknownFormat,
@@ -27,15 +29,18 @@ const EARLIER_FILES: u16 = 21;
 const MOUNTS: u16 = 22;
 const WAY_BACK: u16 = 23;
 
+pub(super) type EncodeError = postcard::SerializerError<Infallible, Infallible>;
+type DecodeError = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
+
 /// Why the sections of a manifest cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SectionError {
     #[error(transparent)]
-    List(#[from] postcard::Error),
+    List(#[from] DecodeError),
     #[error("{0} sections")]
     TooMany(usize),
     #[error("section {number}: {source}")]
-    Content { number: u16, source: postcard::Error },
+    Content { number: u16, source: DecodeError },
     #[error("section {number}: {found} entries, not as many as the things it describes")]
     Count { number: u16, found: usize },
     #[error(transparent)]
@@ -45,22 +50,22 @@ pub(super) enum SectionError {
 /// A disk in section 5: the disk, its format and a description of its layers.
 type FormerDisksSection = (DiskManifest, u8, Vec<FrozenLayer>);
 
-pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, postcard::Error> {
+pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, EncodeError> {
     let mut sections = Vec::new();
     if manifest.machine != Machine::default() {
-        sections.push((MACHINE, postcard::to_stdvec(&manifest.machine)?));
+        sections.push((MACHINE, postcard::to_vec(&manifest.machine)?));
     }
     let tree = &manifest.tree;
     if *tree != CheckpointTree::default() {
-        sections.push((TREE, postcard::to_stdvec(tree)?));
+        sections.push((TREE, postcard::to_vec(tree)?));
     }
     if manifest.disks.iter().any(|d| d.format != ImageFormat::default()) {
         let formats: Vec<u8> = manifest.disks.iter().map(|d| d.format as u8).collect();
-        sections.push((FORMATS, postcard::to_stdvec(&formats)?));
+        sections.push((FORMATS, postcard::to_vec(&formats)?));
     }
     if tree.checkpoints.iter().any(|c| c.facts != CheckpointFacts::default()) {
         let facts: Vec<&CheckpointFacts> = tree.checkpoints.iter().map(|c| &c.facts).collect();
-        sections.push((CHECKPOINT_FACTS, postcard::to_stdvec(&facts)?));
+        sections.push((CHECKPOINT_FACTS, postcard::to_vec(&facts)?));
     }
     if !tree.former.is_empty() {
         let former: Vec<(&DiskManifest, u8, &[FrozenLayer])> = tree
@@ -68,43 +73,43 @@ pub(super) fn of(manifest: &Manifest) -> Result<Vec<(u16, Vec<u8>)>, postcard::E
             .iter()
             .map(|f| (&f.disk, f.disk.format as u8, f.layers.as_slice()))
             .collect();
-        sections.push((FORMER_DISKS, postcard::to_stdvec(&former)?));
+        sections.push((FORMER_DISKS, postcard::to_vec(&former)?));
     }
     if !manifest.omitted.is_empty() {
-        sections.push((OMITTED_DISKS, postcard::to_stdvec(&manifest.omitted)?));
+        sections.push((OMITTED_DISKS, postcard::to_vec(&manifest.omitted)?));
     }
     if !manifest.content.is_default() {
-        sections.push((DISKS_ONLY, postcard::to_stdvec(&manifest.content)?));
+        sections.push((DISKS_ONLY, postcard::to_vec(&manifest.content)?));
     }
     if !manifest.tracking.is_empty() {
-        sections.push((TRACKING, postcard::to_stdvec(&manifest.tracking)?));
+        sections.push((TRACKING, postcard::to_vec(&manifest.tracking)?));
     }
     if manifest.machine.hardware != Hardware::default() {
-        sections.push((HARDWARE, postcard::to_stdvec(&manifest.machine.hardware)?));
+        sections.push((HARDWARE, postcard::to_vec(&manifest.machine.hardware)?));
     }
     if !manifest.excluded_disks.is_empty() {
-        sections.push((EXCLUDED_DISKS, postcard::to_stdvec(&manifest.excluded_disks)?));
+        sections.push((EXCLUDED_DISKS, postcard::to_vec(&manifest.excluded_disks)?));
     }
     if !manifest.guardian_keys.is_empty() {
-        sections.push((GUARDIAN_KEYS, postcard::to_stdvec(&manifest.guardian_keys)?));
+        sections.push((GUARDIAN_KEYS, postcard::to_vec(&manifest.guardian_keys)?));
     }
     if let Some(stream) = &manifest.stream {
-        sections.push((STREAM, postcard::to_stdvec(stream)?));
+        sections.push((STREAM, postcard::to_vec(stream)?));
         if !stream.log.is_empty() {
-            sections.push((LOG, postcard::to_stdvec(&stream.log)?));
+            sections.push((LOG, postcard::to_vec(&stream.log)?));
         }
         if !stream.earlier.is_empty() {
-            sections.push((EARLIER_FILES, postcard::to_stdvec(&stream.earlier)?));
+            sections.push((EARLIER_FILES, postcard::to_vec(&stream.earlier)?));
         }
     }
     if let Some(os) = &manifest.machine.guest_os {
-        sections.push((GUEST_OS, postcard::to_stdvec(os)?));
+        sections.push((GUEST_OS, postcard::to_vec(os)?));
     }
     if !manifest.machine.mounts.is_empty() {
-        sections.push((MOUNTS, postcard::to_stdvec(&manifest.machine.mounts)?));
+        sections.push((MOUNTS, postcard::to_vec(&manifest.machine.mounts)?));
     }
     if let Some(mark) = &manifest.way_back {
-        sections.push((WAY_BACK, postcard::to_stdvec(mark)?));
+        sections.push((WAY_BACK, postcard::to_vec(mark)?));
     }
     Ok(sections)
 }

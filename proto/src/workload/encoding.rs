@@ -210,7 +210,7 @@ mod tests {
             assert_eq!(content.kind(&key("hv")), kind);
             assert_eq!(content.kind(&key("guest:db")), WorkloadKind::Machine);
             assert_eq!(content.vm_obstacle(&[]).is_none(), makes_vm);
-            assert_eq!(postcard::to_stdvec(&content), postcard::to_stdvec(text));
+            assert_eq!(postcard::to_vec(&content), postcard::to_vec(text));
         }
         let reasons = ["first backup".into(), format!("{DISKS_ONLY_PREFIX}: x")];
         assert_eq!(PointContent::Vm.vm_obstacle(&reasons), Some("x"));

@@ -45,7 +45,7 @@ impl FabricFacts {
         let mut facts = self.clone();
         facts.layout.nodes.iter_mut().for_each(|node| node.online = true);
         let bytes =
-            postcard::to_stdvec(&(facts, &self.refused)).expect("numbers and text always encode");
+            postcard::to_vec(&(facts, &self.refused)).expect("numbers and text always encode");
         if std::fs::read(dir.join(FILE)).is_ok_and(|stored| stored == bytes) {
             return Ok(());
         }
@@ -76,7 +76,7 @@ mod tests {
         let loaded = FabricFacts::load(dir.path());
         assert_eq!((loaded.ticket_key, loaded.refused), (Some([7; 32]), refused));
 
-        let bytes = postcard::to_stdvec(&(Layout::default(), Some([7_u8; 32]))).expect("encoded");
+        let bytes = postcard::to_vec(&(Layout::default(), Some([7_u8; 32]))).expect("encoded");
         std::fs::write(dir.path().join(FILE), bytes).expect("written");
         let loaded = FabricFacts::load(dir.path());
         assert_eq!(

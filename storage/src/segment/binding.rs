@@ -146,7 +146,7 @@ impl Binding<'_> {
         if anchors.is_empty() {
             return Ok(());
         }
-        let encode = |anchor| postcard::to_stdvec(anchor).expect("numbers always encode");
+        let encode = |anchor| postcard::to_vec(anchor).expect("numbers always encode");
         self.0.apply(anchors.iter().map(|(n, anchor)| (key(*n), Some(encode(anchor)))).collect())
     }
 

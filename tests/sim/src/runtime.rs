@@ -95,7 +95,7 @@ fn block_on<F: Future>(simulation: impl FnOnce() -> F) -> F::Output {
 }
 
 fn end<T: Serialize>(result: &Result<T, String>) -> ! {
-    let bytes = postcard::to_stdvec(result).expect("the result can be encoded");
+    let bytes = postcard::to_vec(result).expect("the result can be encoded");
     system::exit(std::fs::write(folder().join(RESULT_FILE), bytes).is_ok())
 }
 

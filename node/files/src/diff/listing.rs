@@ -273,8 +273,7 @@ impl Lister<'_, '_> {
         let mut bytes = vec![0; block.range.len as usize];
         let mut names = Vec::new();
         let mut each = |Entry { name, id, kind }| {
-            let encoded = postcard::to_extend(&(id, kind, name), std::mem::take(&mut names));
-            names = encoded.expect("a vector takes any entry");
+            postcard::to_extend(&(id, kind, name), &mut names).expect("a vector takes any entry");
             Ok(())
         };
 

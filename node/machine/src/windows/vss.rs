@@ -159,9 +159,9 @@ impl Requester {
                 })?;
                 let (instance, class) = (&raw mut instance, &raw mut class);
                 check(DOING, metadata.GetIdentity(instance, class, &raw mut name, &mut 0, &mut 0))?;
-                let name = BSTR::from_raw(name).to_string();
+                let name = BSTR::from_raw(name).display().to_string();
                 check(DOING, metadata.SaveAsXML(&raw mut xml))?;
-                (name, BSTR::from_raw(xml).to_string())
+                (name, BSTR::from_raw(xml).display().to_string())
             };
             let selected = vss_components::select(&xml, |it| {
                 *folders.entry(it.to_owned()).or_insert_with(|| volume::contain(volumes, it))
@@ -241,7 +241,7 @@ impl Requester {
                         &raw mut code,
                     ),
                 )?;
-                let name = BSTR::from_raw(name).to_string();
+                let name = BSTR::from_raw(name).display().to_string();
                 let known = self.writers.iter().find(|it| IsEqualGUID(&it.instance, &instance));
                 let is_unrelated = state != VSS_WS_FAILED_AT_IDENTIFY
                     && known.is_some_and(|it| it.selected.is_empty());

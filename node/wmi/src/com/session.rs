@@ -423,7 +423,7 @@ impl Session {
             if name.is_empty() {
                 break;
             }
-            let name = name.to_string();
+            let name = name.display().to_string();
             let read = variant::read(&value, &inner)?;
             let value = to_value(read, CimType::from_number(number), &scope)
                 .map_err(|e| ComError::Arguments(format!("property {name:?}: {e}")))?;
@@ -462,6 +462,7 @@ fn own_text(instance: &IWbemClassObject) -> windows::core::Result<String> {
             CoCreateInstance(&WbemObjectTextSrc, None, CLSCTX_INPROC_SERVER)?;
         Ok(source
             .GetText(0, instance, WMI_OBJ_TEXT_WMI_DTD_2_0.0.cast_unsigned(), None)?
+            .display()
             .to_string())
     }
 }

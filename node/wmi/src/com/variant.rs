@@ -64,7 +64,7 @@ pub(super) fn read(variant: &VARIANT, objects: &dyn Objects) -> Result<Variant> 
             VT_UI8 => Variant::Unsigned(value.ullVal),
             VT_R4 => Variant::Real(f64::from(value.fltVal)),
             VT_R8 => Variant::Real(value.dblVal),
-            VT_BSTR => Variant::Text(value.bstrVal.to_string()),
+            VT_BSTR => Variant::Text(value.bstrVal.display().to_string()),
             VT_UNKNOWN => match value.punkVal.as_ref() {
                 Some(unknown) => Variant::Object(Box::new(objects.read(unknown)?)),
                 None => Variant::Null,
@@ -114,7 +114,7 @@ unsafe fn read_array(array: *const SAFEARRAY, objects: &dyn Objects) -> Result<V
                 VT_BSTR => {
                     let mut text = BSTR::new();
                     SafeArrayGetElement(array, &raw const index, (&raw mut text).cast())?;
-                    (Element::Text, Variant::Text(text.to_string()))
+                    (Element::Text, Variant::Text(text.display().to_string()))
                 }
                 VT_UNKNOWN => {
                     let mut unknown: Option<IUnknown> = None;

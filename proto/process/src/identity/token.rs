@@ -123,7 +123,7 @@ impl JoinToken {
             expires_unix: self.expires_unix,
             coordinators: self.coordinators.clone(),
         };
-        let mut bytes = postcard::to_stdvec(&body).expect("texts and numbers always encode");
+        let mut bytes = postcard::to_vec(&body).expect("texts and numbers always encode");
         let check = sha256(&bytes);
         bytes.extend_from_slice(&check[..CHECKSUM_LEN]);
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))

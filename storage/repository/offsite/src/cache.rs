@@ -122,9 +122,9 @@ impl Cache {
         let cache = self.clone();
         self.in_dir(move |dir| {
             let _saving = cache.saving.lock();
-            let sightings = postcard::to_stdvec(&cache.facts().sightings).ok()?;
+            let sightings = postcard::to_vec(&cache.facts().sightings).ok()?;
             write_checked(&dir.join(SIGHTINGS_FILE), &sightings);
-            let facts = postcard::to_stdvec(&*cache.facts()).ok()?;
+            let facts = postcard::to_vec(&*cache.facts()).ok()?;
             write_checked(&dir.join(FACTS_FILE), &facts);
             Some(())
         })

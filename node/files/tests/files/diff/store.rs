@@ -79,7 +79,7 @@ impl Store {
         let save =
             |chunk: &ChunkRef| (chunk.id, chunk.patch.map(|patch| (patch.base, patch.blocks)));
         let saved: Vec<SavedChunk> = chunks.iter().map(save).collect();
-        fs::write(list, postcard::to_stdvec(&saved).expect("a list")).expect("written");
+        fs::write(list, postcard::to_vec(&saved).expect("a list")).expect("written");
         DiskManifest {
             disk_id: DiskId::random(),
             slot: slot.into(),
