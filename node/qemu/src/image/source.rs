@@ -58,7 +58,10 @@ impl ImageSource {
         };
 
         // QEMU refuses direct I/O if the file system of any file of the chain has none.
-        start("--cache=none").or_else(|_| start("--cache=writeback"))
+        match start("--cache=none") {
+            Err(error) if error.to_string().contains("O_DIRECT") => start("--cache=writeback"),
+            result => result,
+        }
     }
 
     /// Runs `qemu-img bitmap`.
