@@ -95,16 +95,21 @@ async fn a_second_process_with_a_storage_nodes_identity_is_refused_and_named() {
         Err(format!("{outcome:?}"))
     })
     .await;
-    let identity =
-        |node: outrider_api::StorageNodeStatus| (node.addresses, node.incarnation, node.online);
-    let first = (before.addresses.clone(), before.incarnation, true);
-    assert_eq!(node().await.map(identity), Ok(first.clone()), "the one that was there stays");
+    let after = node().await.expect("the leader answers");
+    assert_eq!(
+        (&after.addresses, after.incarnation, after.online),
+        (&before.addresses, before.incarnation, true),
+        "the one that was there stays"
+    );
     let log = second.logged();
     assert!(log.contains("refuse") && log.contains(&before.addresses[0]), "{log}");
 
     second.kill();
     quiet(&fabric).await;
-    assert_eq!(node().await.map(identity), Ok(first));
+
+    // Other programs change the free space.
+    let after = node().await.expect("the leader answers");
+    assert_eq!(outrider_api::StorageNodeStatus { free_bytes: before.free_bytes, ..after }, before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,7 +17,7 @@ const WRITTEN_BYTES: u64 = 384 * MIB;
 /// With at least this much to read, some leaf pages are finished halfway, and the new host must
 /// reuse them.
 const MIN_BYTES_FOR_ADOPTION: u64 = 320 * MIB;
-/// The limits of promise 3 for each interruption, in bytes.
+/// The limit of promise 3, in bytes.
 const MAX_RESENT: u64 = 64 * MIB;
 const MAX_REREAD: u64 = 256 * MIB;
 
@@ -76,15 +76,12 @@ pub(super) async fn run(demo: &mut LabDemo) -> Result<StepFigures, CommandError>
             hosts.join(", ")
         )));
     }
-    // On a busy machine, a lease may also run out.
-    let interruptions = job.attempts.len() as u64 - 1;
     let measures = [
         ("sent again", stats.resent_bytes, MAX_RESENT),
         ("read again, by the job's account,", stats.reread_bytes, MAX_REREAD),
         ("read again, by the lab's account,", counted_again, MAX_REREAD),
     ];
-    for (what, found, max_each) in measures {
-        let max = max_each * interruptions;
+    for (what, found, max) in measures {
         if found >= max {
             return Err(CommandError::new(format!(
                 "{} were {what} after the migration; the bound is {}",
