@@ -126,7 +126,6 @@ pub(super) async fn compact(
     let (files, moved) = (store.segment_files()?, live.moved);
     let sizes: BTreeMap<_, _> = files.iter().map(|file| (file.number, live.of(file))).collect();
     let live = |file: &SegmentFile| sizes.get(&file.number).copied().unwrap_or(file.len);
-    let garbage = |file: &SegmentFile| file.len.saturating_sub(HEADER_LEN + live(file));
     let mut unsealed = Vec::new();
     for file in worth_sealing(files.iter().map(|file| (*file, live(file))).collect()) {
         match store.seal(file.number).await {
@@ -160,7 +159,8 @@ pub(super) async fn compact(
             }
             Err(error) => {
                 tracing::warn!(segment = %file.number, %error, "a segment was not compacted; it stays as it is");
-                failure.get_or_insert_default().add(file.number, garbage(&file), &error);
+                let garbage = garbage_of(&(file, live(&file)));
+                failure.get_or_insert_default().add(file.number, garbage, &error);
             }
         }
     }
