@@ -67,6 +67,11 @@ async fn a_fabric_of_0_6_0_with_a_snapshot_a_target_and_a_standby_opens() {
     assert_opens("0.6.0/fabric-d5e627b4.tar.zst").await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fabric_of_0_7_0_with_a_target_and_a_standby_opens() {
+    assert_opens("0.7.0/fabric.tar.zst").await;
+}
+
 async fn assert_opens(archive: &str) {
     let (fabric, expected) = reopen(archive).await;
     assert_as_recorded(&fabric, &expected);
