@@ -60,11 +60,21 @@ fn read_facts(fabric: &Fabric) -> BTreeMap<String, Value> {
         for item in answer[list].as_array().expect("a list") {
             for key in keys {
                 let value = item.get(key).unwrap_or_else(|| panic!("no {key} in {item}"));
-                facts.insert(format!("{list}/{}/{key}", item[id_key]), value.clone());
+                facts.insert(format!("{list}/{}/{key}", item[id_key]), in_both_releases(value));
             }
         }
     }
     facts
+}
+
+/// Leaves out the bytes of each attempt, which a leader of 0.6.0 does not show.
+fn in_both_releases(value: &Value) -> Value {
+    let mut value = value.clone();
+    for attempt in value.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
+        attempt.remove("read_bytes");
+        attempt.remove("sent_bytes");
+    }
+    value
 }
 
 /// Stops the coordinators. The snapshot that each then writes is the state to which the longest log
