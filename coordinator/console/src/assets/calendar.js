@@ -26,7 +26,7 @@ export function calendar(/** @type {Api.RecoveryPoint[]} */ points, chosen, choo
       const doubts = new Set(perDay.get(name)?.flatMap(doubtWords));
       const label = [t("pointsOn", { n: count, day: date.toLocaleDateString(language, { dateStyle: "medium" }) }), ...doubts].join(" · ");
       // The row is named after the month of its Monday, so a month that begins later names itself.
-      const number = date.getDate() === 1 && n > 0 ? date.toLocaleDateString(language, { month: "short", day: "numeric" }) : date.getDate();
+      const number = date.getDate() === 1 && n > 0 ? date.toLocaleDateString(language, { month: "short" }) : date.getDate();
       cells.push(
         h(
           "td",

@@ -47,7 +47,7 @@ addTexts({
   "report.policies": ["Policies on {day}", "Richtlinien am {day}", "{day} 的策略"],
   "report.schedule": ["Schedule", "Zeitplan", "计划"],
   "report.copies": ["Off-site copies", "Externe Kopien", "异地副本"],
-  "report.failedCopies": ["Failed copies", "Fehlgeschlagene Kopien", "失败的副本"],
+  "report.failedCopies": ["Failed copies", "Fehler beim Kopieren", "失败的副本"],
   "report.locked": ["locked for {time}", "für {time} gesperrt", "锁定 {time}"],
   "report.failback": ["Back to the original", "Zurück zum Original", "切回原虚拟机"],
   "report.failover": ["Failover", "Failover", "故障转移"],
