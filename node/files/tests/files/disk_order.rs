@@ -17,18 +17,20 @@ use super::diff::store::{Store, manifest};
 use super::made::{ext4, have, noise, place, tree};
 
 const CHUNK_BYTES: usize = 256 << 10;
-const CACHE_BYTES: usize = 8 * CHUNK_BYTES;
+const SMALL_CACHE_BYTES: usize = 8 * CHUNK_BYTES;
+/// It holds all that the threads of a large file read at once, and lets a disk guess what is read next.
+const USUAL_CACHE_BYTES: usize = 64 << 20;
 const FILES: u64 = 600;
 const FILE_BYTES: usize = 24 << 10;
 
 /// The records that a transfer fetches beyond those that find its folder.
-fn fetched(image: &Path, path: &str, target: &mut dyn Target) -> usize {
+fn fetched(image: &Path, path: &str, cache_bytes: usize, target: &mut dyn Target) -> usize {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let store = Store::new(folder.path());
     let point = manifest(vec![store.add("disk", image)]);
     let runtime = Runtime::new().expect("a runtime");
     let _entered = runtime.enter();
-    let volumes = Volumes::open(sources(store.clone(), store.sealer.clone(), &point, CACHE_BYTES));
+    let volumes = Volumes::open(sources(store.clone(), store.sealer.clone(), &point, cache_bytes));
     let places = [place(&volumes, path)];
 
     store.reads.store(0, Ordering::Relaxed);
@@ -66,8 +68,9 @@ fn an_aged_folder_with_fragmented_files_is_fetched_once() {
     let zeros = vec![0; CHUNK_BYTES];
     let held = bytes.chunks(CHUNK_BYTES).filter(|chunk| *chunk != zeros).count();
     let to = dir.path().join("to");
-    let records =
-        fetched(&image, "/share", &mut Folder::open(&to, Options::default()).expect("open"));
+    let mut folder = Folder::open(&to, Options::default()).expect("open");
+    let records = fetched(&image, "/share", SMALL_CACHE_BYTES, &mut folder);
+    drop(folder);
     assert!(records <= held, "{records} records for {held} chunks");
 
     let found = tree(&to.join("share"));
@@ -94,7 +97,8 @@ fn nothing_is_fetched_of_the_files_between_those_of_a_folder() {
     let image = dir.path().join("image");
     ext4(&root, &image, 32);
 
-    let held = wanted.metadata().expect("it exists").size() as usize / CHUNK_BYTES + 1;
-    let records = fetched(&image, "/wanted", &mut Tar::new(std::io::sink()));
-    assert!(records * 5 <= held * 6, "{records} records for {held} chunks");
+    // The file starts within a chunk, and the entries of its folder are in another one.
+    let held = wanted.metadata().expect("it exists").size() as usize / CHUNK_BYTES + 2;
+    let records = fetched(&image, "/wanted", USUAL_CACHE_BYTES, &mut Tar::new(std::io::sink()));
+    assert!(records <= held, "{records} records for {held} chunks");
 }
