@@ -59,7 +59,7 @@ impl ImageSource {
 
         // QEMU refuses direct I/O if the file system of any file of the chain has none.
         match start("--cache=none") {
-            Err(error) if error.to_string().contains("O_DIRECT") => start("--cache=writeback"),
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => start("--cache=writeback"),
             result => result,
         }
     }

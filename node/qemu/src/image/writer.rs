@@ -304,16 +304,19 @@ pub(super) fn run(command: &mut Command) -> io::Result<()> {
     Err(tool_failure("qemu-img", out.status, &out.stderr))
 }
 
-/// The error is [busy](outrider_disk::is_busy) if another process holds the image's lock.
+/// The error is [busy](outrider_disk::is_busy) if another process holds the image's lock, and
+/// unsupported if a file system has no direct I/O.
 fn tool_failure(tool: &str, status: ExitStatus, messages: &[u8]) -> io::Error {
     let messages = String::from_utf8_lossy(messages);
-    let is_locked = ["Is another process using the image", "Failed to lock byte"]
-        .iter()
-        .any(|sign| messages.contains(sign));
+    let signs = [
+        ("Is another process using the image", io::ErrorKind::ResourceBusy),
+        ("Failed to lock byte", io::ErrorKind::ResourceBusy),
+        ("O_DIRECT", io::ErrorKind::Unsupported),
+    ];
+    let known = signs.into_iter().find(|(sign, _)| messages.contains(sign));
 
-    let kind = if is_locked { io::ErrorKind::ResourceBusy } else { io::ErrorKind::Other };
     io::Error::new(
-        kind,
+        known.map_or(io::ErrorKind::Other, |(_, kind)| kind),
         format!("{tool} failed ({status}): {}", messages.trim().replace('\n', " ")),
     )
 }
