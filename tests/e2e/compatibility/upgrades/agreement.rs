@@ -37,7 +37,7 @@ pub(super) async fn assert_leaders_agree(fabric: &Fabric) {
             assert!(facts.contains_key(name), "coordinator {id} lacks {name}");
         }
         assert!(id == 1 || shared_facts > 0, "nothing was compared");
-        known_facts = facts;
+        known_facts.extend(facts);
     }
 }
 
@@ -60,21 +60,23 @@ fn read_facts(fabric: &Fabric) -> BTreeMap<String, Value> {
         for item in answer[list].as_array().expect("a list") {
             for key in keys {
                 let value = item.get(key).unwrap_or_else(|| panic!("no {key} in {item}"));
-                facts.insert(format!("{list}/{}/{key}", item[id_key]), in_both_releases(value));
+                add_fact(&mut facts, format!("{list}/{}/{key}", item[id_key]), value.clone());
             }
         }
     }
     facts
 }
 
-/// Leaves out the bytes of each attempt, which a leader of 0.6.0 does not show.
-fn in_both_releases(value: &Value) -> Value {
-    let mut value = value.clone();
-    for attempt in value.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
-        attempt.remove("read_bytes");
-        attempt.remove("sent_bytes");
+/// The bytes of an attempt are facts of their own, because a leader of 0.6.0 does not show them.
+fn add_fact(facts: &mut BTreeMap<String, Value>, name: String, mut value: Value) {
+    let attempts = value.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut);
+    for (number, attempt) in attempts.enumerate() {
+        for key in ["read_bytes", "sent_bytes"] {
+            facts
+                .extend(attempt.remove(key).map(|bytes| (format!("{name}/{number}/{key}"), bytes)));
+        }
     }
-    value
+    facts.insert(name, value);
 }
 
 /// Stops the coordinators. The snapshot that each then writes is the state to which the longest log
