@@ -198,6 +198,8 @@ mod tests {
         }
     }
 
+    /// Wine gives a file a new time of creation with each change. Windows has no backing files.
+    #[cfg(unix)]
     #[test]
     fn a_backing_file_becomes_the_disk_only_by_being_written_to() {
         let dir = tempfile::tempdir().expect("a folder");
