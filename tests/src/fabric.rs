@@ -239,7 +239,8 @@ impl Fabric {
         self.settled().await;
     }
 
-    /// Kills the agent on a host, and starts it again with other [`Plan::node_settings`].
+    /// Kills the agent on a host, and starts it again with other [`Plan::node_settings`]. Returns when
+    /// it has attached to the leader.
     pub async fn restart_agent_with(&mut self, host: &str, settings: &str) {
         settings.clone_into(&mut self.plan.node_settings);
         let lab = only_address(&mut self.lab_process).await;
@@ -251,7 +252,10 @@ impl Fabric {
             realm: REALM,
         };
         let config = ground.node(host, lab);
+
         self.agent(host).restart_with(&config);
+        self.agent(host).ready().await;
+        self.operator.host_is(host, "up").await;
     }
 
     /// Starts an additional, empty storage node and returns its name.

@@ -125,6 +125,16 @@ impl Operator {
         self.client.hosts().await
     }
 
+    /// Waits until the list of hosts shows this state.
+    pub async fn host_is(&self, name: &str, state: &str) {
+        eventually(&format!("{name} is {state}"), async || {
+            let hosts = self.hosts().await.map_err(|error| error.to_string())?;
+            let found = hosts.iter().find(|host| host.name == name).map(|host| host.state.as_str());
+            if found == Some(state) { Ok(()) } else { Err(format!("{found:?}")) }
+        })
+        .await;
+    }
+
     /// Creates a group that runs only on request.
     pub async fn group(&self, name: &str, vms: &[&str], policy: PolicyChanges) -> api::Group {
         self.group_with(name, vms, GroupSettings { policy, ..GroupSettings::default() }).await

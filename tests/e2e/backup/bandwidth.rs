@@ -82,7 +82,6 @@ async fn a_rollback_obeys_the_restore_limits_of_the_host_and_of_the_coordinators
     fabric.lab.guest_write(GuestWrite::at("web", 0, 0, 48 * MIB, 7)).await.expect("written");
 
     fabric.restart_agent_with("alpha", &paused()).await;
-    fabric.agent("alpha").ready().await;
     done(&fabric, &["host", "limit", "alpha", "--restores", "64KiB"]);
     let request = api::RollbackRequest { vm: "web".into(), ..Default::default() };
     let rollback = fabric.operator.roll_back(request).await.expect("begun");

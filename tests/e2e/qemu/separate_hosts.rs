@@ -15,15 +15,6 @@ use outrider_tests::qemu::QemuFabric;
 /// A read rate at which a backup takes several seconds, so that tests can act while it runs.
 const SLOW: &str = "max_read_rate = \"4 MiB\"";
 
-async fn host_is(fabric: &QemuFabric, host: &str, state: &str) {
-    eventually(&format!("{host} is {state}"), async || {
-        let hosts = fabric.operator.hosts().await.map_err(|e| e.to_string())?;
-        let now = hosts.iter().find(|h| h.name == host).map(|h| h.state.clone());
-        if now.as_deref() == Some(state) { Ok(()) } else { Err(format!("{now:?}")) }
-    })
-    .await;
-}
-
 /// Asserts that the restored guest has everything that was on disk at `least`.
 async fn assert_has_everything(
     fabric: &mut QemuFabric,
@@ -59,7 +50,7 @@ async fn a_source_that_is_cut_off_after_a_migration_in_a_backup_neither_stops_th
     assert_eq!(fabric.operator.points("traveller").await.len(), 1, "one job, one point");
     println!("moved in {:?}; {:?}", moved.took, job.stats);
     fabric.cluster.network().expect("a network").cut("alpha", false).expect("joined");
-    host_is(&fabric, "alpha", "up").await;
+    fabric.operator.host_is("alpha", "up").await;
     assert_has_everything(&mut fabric, &job.point_id, "traveller", "alpha", before).await;
     assert_eq!(fabric.operator.points("traveller").await.len(), 1, "nobody else committed");
     fabric.assert_clean("traveller").await;

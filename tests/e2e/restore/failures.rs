@@ -255,7 +255,6 @@ async fn a_cancelled_restore_leaves_no_files_and_the_vm_that_it_was_to_replace_r
 
     // Slow enough to be cancelled in the middle of a disk.
     fabric.restart_agent_with("beta", "[bandwidth]\nlimit = \"64 KiB\"").await;
-    fabric.agent("beta").ready().await;
     for agent_dies in [false, true] {
         let job = fabric.operator.restore(copy_to(&point, "beta", "copy")).await.expect("starts");
         eventually("a disk is written", async || {

@@ -15,7 +15,6 @@ const VM: &str = "ledger";
 async fn protected() -> (Fabric, api::RecoveryPoint) {
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.restart_agent_with("alpha", "[bandwidth]\nrestore_limit = \"128 KiB\"").await;
-    fabric.agent("alpha").ready().await;
     fabric.vm_with(VM, "alpha", vec![disk(MIB / 4), disk(16 * MIB)]).await;
     let write = |seed| fabric.lab.guest_write(GuestWrite::at(VM, 1, 0, 16 * MIB, seed));
     write(1).await.expect("written");
@@ -102,7 +101,6 @@ async fn partly_restored() -> (Fabric, api::RecoveryPoint, api::Job) {
     const PIECE_DISTANCE: u64 = 32 * MIB;
     let mut fabric = Fabric::start(Plan::default()).await;
     fabric.restart_agent_with("alpha", "[bandwidth]\nrestore_limit = \"128 KiB\"").await;
-    fabric.agent("alpha").ready().await;
     fabric.vm_with(VM, "alpha", vec![disk(MIB / 4), disk(PIECES * PIECE_DISTANCE)]).await;
     for piece in 0..PIECES {
         let write = GuestWrite::at(VM, 1, piece * PIECE_DISTANCE, MIB / 4, piece + 1);
