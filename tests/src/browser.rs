@@ -5,12 +5,11 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::eventually;
+use crate::wait::{DEADLINE, eventually};
 
 /// Key of an element's id in WebDriver responses (WebDriver, section 11).
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
@@ -132,6 +131,7 @@ impl Browser {
         let wanted = json!({
             "acceptInsecureCerts": true, "goog:chromeOptions": options,
             "goog:loggingPrefs": { "browser": "ALL" },
+            "timeouts": { "script": DEADLINE.as_millis() },
         });
         let answer =
             browser.call("POST", "/session", &json!({ "capabilities": { "alwaysMatch": wanted } }));
@@ -143,7 +143,7 @@ impl Browser {
     /// Sends one WebDriver command.
     fn call(&self, method: &str, path: &str, body: &Value) -> Result<Value, String> {
         let mut stream = TcpStream::connect(self.address).map_err(|e| e.to_string())?;
-        stream.set_read_timeout(Some(Duration::from_secs(60))).map_err(|e| e.to_string())?;
+        stream.set_read_timeout(Some(2 * DEADLINE)).map_err(|e| e.to_string())?;
         let body = if method == "POST" { body.to_string() } else { String::new() };
         let head = format!(
             "{method} {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
@@ -203,7 +203,15 @@ impl Browser {
     pub async fn click(&self, xpath: &str) {
         eventually(&format!("{xpath} can be clicked"), async || {
             let element = self.find(xpath)?;
-            self.command("POST", &format!("/element/{element}/click"), &json!({})).map(drop)
+            let clicked = self.command("POST", &format!("/element/{element}/click"), &json!({}));
+
+            // The driver scrolls an element only to the window's edge, where a notice may cover it.
+            if clicked.is_err() {
+                let script = "arguments[0].scrollIntoView({ block: 'center' })";
+                let request = json!({ "script": script, "args": [{ ELEMENT: element }] });
+                self.command("POST", "/execute/sync", &request)?;
+            }
+            clicked.map(drop)
         })
         .await;
     }

@@ -1,10 +1,11 @@
 //! What pages and commands say of jobs, and the dialogs on the page of a job.
 
 use outrider_api as api;
-use outrider_lab::MigrationKind;
+use outrider_lab::{HoldSpec, MigrationKind, WaitFor, When};
 use outrider_tests::browser::{self, Browser};
 use outrider_tests::command::{cli, done};
 use outrider_tests::fabric::MIB;
+use outrider_tests::wait::DEADLINE;
 use outrider_tests::{Fabric, Plan, eventually};
 use serde_json::json;
 
@@ -135,11 +136,14 @@ async fn a_stale_cancellation_stops_no_cleanup(
     browser: &Browser,
     point: &api::RecoveryPoint,
 ) {
-    done(fabric, &["host", "limit", "alpha", "--restores", "64KiB"]);
+    let method = "ImportSystemDefinition".to_owned();
+    let spec = HoldSpec { method, vm: None, host: None, when: When::Before };
+    let hold = fabric.lab.hold(spec).await.expect("a hold");
     let request = json!({"point_id": point.point_id, "name": "copy", "to_host": "alpha"});
     let request = serde_json::from_value(request).expect("a request");
     let restore = fabric.operator.restore(request).await.expect("started");
-    until(fabric, &restore, "has begun", |job| !job.attempts.is_empty()).await;
+    fabric.lab.wait(WaitFor::MethodHeld { hold }, DEADLINE).await.expect("it gets there");
+
     browser.visit(&format!("jobs/{}", restore.job_id));
     browser.shows("web → copy").await;
     browser.press("Cancel").await;
