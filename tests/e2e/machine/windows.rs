@@ -121,7 +121,8 @@ async fn a_shadow_copy_gives_an_exact_point_or_a_clear_failure_and_is_released()
     for (device, why) in [(r"\\.\C:", "mounted or in use"), (r"C:\file", "not a block device")] {
         let identity = fabric.identity(Role::Operator, "op");
         let refusal = sh(&format!(
-            r#"! "$OUTRIDER_WINDOWS_RUNNER" "$OUTRIDER_WINDOWS_EXE" disk write --vm {NAME} --disk 1 --to '{device}' --dry-run --identity {identity:?} --coordinators {} >said 2>&1; cat said"#,
+            r#"! "$OUTRIDER_WINDOWS_RUNNER" "$OUTRIDER_WINDOWS_EXE" disk write --point {} --disk 1 --to '{device}' --dry-run --identity {identity:?} --coordinators {} >said 2>&1; cat said"#,
+            points[0].point_id,
             fabric.addresses.join(",")
         ));
         assert!(refusal.contains(why), "{refusal}");
