@@ -6,7 +6,6 @@ use outrider_proto::time::DAY;
 
 use crate::Plan;
 use crate::config::ConfigWriter;
-use crate::eventually;
 use crate::fabric::{Fabric, identity_dir, only_address};
 use crate::process::Process;
 
@@ -38,12 +37,7 @@ impl Fabric {
         let config = of(self.dir()).node(host, address);
         let mut agent = Process::start("node", host, self.dir(), &config);
         agent.ready().await;
-        eventually("the far host is known", async || {
-            let hosts = self.operator.hosts().await.map_err(|e| e.to_string())?;
-            let up = hosts.iter().any(|h| h.name == host && h.state == "up");
-            if up { Ok(()) } else { Err(format!("{hosts:?}")) }
-        })
-        .await;
+        self.operator.host_is(host, "up").await;
         SecondCluster { lab, agent, _lab: process }
     }
 }

@@ -83,12 +83,7 @@ async fn on_a_windows_without_hyperv_the_agent_joins_and_reports_what_is_missing
     );
     let mut agent = Process::start_with(program, "node", "omega", &dir, &config);
     agent.ready().await;
-    eventually("the fabric knows the host", async || {
-        let hosts = fabric.operator.hosts().await.map_err(|e| e.to_string())?;
-        let omega = hosts.iter().find(|h| h.name == "omega").ok_or("no such host")?;
-        if omega.state == "up" { Ok(()) } else { Err(format!("{omega:?}")) }
-    })
-    .await;
+    fabric.operator.host_is("omega", "up").await;
     // The agent does not exit, because the role may be installed later. It reports the problem
     // through its health endpoint.
     let address = agent.observability().await;

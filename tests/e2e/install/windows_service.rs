@@ -162,12 +162,7 @@ async fn the_agent_lives_and_leaves_as_a_service_of_windows() {
     let log = std::fs::read_to_string(machine.c("ProgramData/Outrider/Node/node.log"));
     let log = log.expect("a log");
     assert!(log.contains("event_id=100") && log.contains("event_id=101"), "{log}");
-    eventually("the host is unreachable", async || {
-        let hosts = fabric.operator.hosts().await.map_err(|e| e.to_string())?;
-        let state = hosts.into_iter().find(|h| h.name == "gamma").map(|h| h.state);
-        if state.as_deref() == Some("silent") { Ok(()) } else { Err(format!("{state:?}")) }
-    })
-    .await;
+    fabric.operator.host_is("gamma", "silent").await;
     let outcome = machine.node(&["start"]);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
     fabric.settled().await;
